@@ -12,13 +12,15 @@ from pathlib import Path
 
 from raftctl.commands.completion_scripts import FILES, script
 from scripts import (
+    generate_alarms_and_rules,
     generate_api_reference,
-    generate_cli_reference,
     generate_configuration,
     generate_console,
     generate_http_api,
+    generate_limits,
     generate_man_pages,
     generate_metrics,
+    generate_programs,
 )
 
 
@@ -27,7 +29,9 @@ def generated() -> dict[Path, str]:
     return {
         **{Path("completions") / name: script(shell) for shell, name in FILES.items()},
         generate_api_reference.PAGE: generate_api_reference.page(),
-        generate_cli_reference.PAGE: generate_cli_reference.page(),
+        generate_limits.PAGE: generate_limits.page(),
+        **generate_alarms_and_rules.pages(),
+        **generate_programs.pages(),
         generate_configuration.PAGE: generate_configuration.page(),
         generate_console.PAGE: generate_console.page(),
         generate_http_api.PAGE: generate_http_api.page(),

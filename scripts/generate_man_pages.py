@@ -83,17 +83,22 @@ def _commands(name: str, command: Any, context: Any) -> Iterator[str]:
 
 
 def _raft_engine() -> Iterator[str]:
-    parser = make_parser()
     yield from _head("raft-engine", "a node of a Raft cluster", "COMMAND [OPTIONS]")
     yield ".SH COMMANDS"
-    for action in parser._actions:  # noqa: SLF001 (argparse has no other way to list commands)
+    for _name, usage, summary, options in engine_commands():
+        yield from [f".SS {_plain(usage)}", _plain(summary), *_entries(options)]
+    yield from [".SH SEE ALSO", ".BR raftctl (1)"]
+
+
+def engine_commands() -> Iterator[tuple[str, str, str, list[tuple[str, str]]]]:
+    """Yield the name, usage, summary and options of each command of `raft-engine`."""
+    for action in make_parser()._actions:  # noqa: SLF001 (argparse has no other way to list commands)
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001
             summaries = {choice.dest: choice.help or "" for choice in action._choices_actions}  # noqa: SLF001
             for name, command in action.choices.items():
                 named = [one.metavar or one.dest for one in command._actions if not one.option_strings]  # noqa: SLF001
-                yield f".SS {_plain(' '.join(['raft-engine', name, '[OPTIONS]', *map(str, named)]))}"
-                yield from [_plain(summaries[name]), *_entries(_options(command))]
-    yield from [".SH SEE ALSO", ".BR raftctl (1)"]
+                usage = " ".join(["raft-engine", name, "[OPTIONS]", *map(str, named)])
+                yield name, usage, summaries[name], list(_options(command))
 
 
 def _options(parser: argparse.ArgumentParser) -> Iterator[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""Writes the table of metrics in docs/monitoring.md, as a node of the test suite shows them."""
+"""Writes the table of metrics in docs/metrics.md, as a node of the test suite shows them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raft_engine.types.metrics import Alarm, ReplicationMetrics, ReplicationStat
 from scripts.generated_blocks import filled, table
 from tests.management.fakes import PEERS, FakeNode, log_id
 
-PAGE: Final = Path("docs/monitoring.md")
+PAGE: Final = Path("docs/metrics.md")
 
 
 def example() -> str:

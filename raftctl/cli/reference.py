@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import typer
@@ -14,14 +15,14 @@ from raftctl.deadline import TimeoutMeaning
 from raftctl.output.document import FORMER_NAMES
 
 
-def reference(root: Any, context: Any) -> str:
-    """Return the text. `root`: the program, with every command loaded."""
-    return "\n".join(_lines(root, context)).rstrip() + "\n"
+def reference(root: Any, context: Any, *, with_exit_codes: bool = True) -> str:
+    """Return the reference. `root` is the program, with every command loaded."""
+    return "\n".join(_lines(root, context, _exit_codes() if with_exit_codes else ())).rstrip() + "\n"
 
 
-def _lines(root: Any, context: Any) -> Iterator[str]:
+def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
     yield from _common(root, context)
-    yield from _exit_codes()
+    yield from exit_codes
     yield from _former_names()
     commands: dict[str, Any] = root.commands
     for panel in PANELS:
@@ -32,7 +33,7 @@ def _lines(root: Any, context: Any) -> Iterator[str]:
                 continue
             if name == "trigger":
                 yield from [f"### {name}", "", command.help, "", f"    raftctl trigger {' | '.join(command.commands)}", ""]
-                yield from ["Each is also a command of its own, and is described under that name.", ""]
+                yield from ["Each trigger also works without the word `trigger`, and is described under its own name.", ""]
             elif name == "explain":
                 yield from _explain(command)
             else:
@@ -63,9 +64,9 @@ def _common(root: Any, context: Any) -> Iterator[str]:
     yield from [
         "## Common options",
         "",
-        "Every command accepts them, before or after its name, and ignores those that do not apply.",
-        "Commands that list `--timeout` give it a different default or meaning.",
-        "A command for a node takes it with `--node` and, unless it has other arguments, as an argument:",
+        "Every command accepts these options, before or after its name, and ignores those that do not apply.",
+        "If a command lists `--timeout`, that option has another default or meaning there.",
+        "Name a node with `--node`. If a command has no other arguments, the node can also be its argument:",
         "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""
@@ -73,7 +74,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
 
 
 def _exit_codes() -> Iterator[str]:
-    yield from ["## Exit codes", "", "| code | means |", "|---|---|"]
+    yield from ["## Exit codes", "", "| code | meaning |", "|---|---|"]
     yield from (f"| {code.value} | {meaning} |" for code, meaning in EXIT_CODES.items())
     yield ""
 
@@ -96,9 +97,16 @@ def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     yield from ["```console", f"$ {example_of(name)}", "```", ""]
 
 
+def without_notation(record: tuple[str, str]) -> tuple[str, str]:
+    """Return the name and the help of a parameter, without the type and the range that Typer adds."""
+    name, text = record
+    bounds = r"(?:\d+<=)?x[<>]=\d+"
+    return re.sub(r" <[^<>]+>$", "", name), re.sub(rf"\s*\[{bounds}]|{bounds}; |; {bounds}", "", text)
+
+
 def arguments_of(command: Any, context: Any) -> list[tuple[str, str]]:
     return [
-        record
+        without_notation(record)
         for parameter in command.get_params(context)
         if parameter.param_type_name == "argument" and (record := parameter.get_help_record(context)) is not None
     ]
@@ -106,7 +114,7 @@ def arguments_of(command: Any, context: Any) -> list[tuple[str, str]]:
 
 def options_of(command: Any, context: Any, panel: str | None) -> list[tuple[str, str]]:
     return [
-        record
+        without_notation(record)
         for parameter in command.get_params(context)
         if parameter.param_type_name == "option"
         and getattr(parameter, "rich_help_panel", None) == panel
@@ -117,6 +125,6 @@ def options_of(command: Any, context: Any, panel: str | None) -> list[tuple[str,
 
 def _table(records: list[tuple[str, str]]) -> Iterator[str]:
     if records:
-        yield from ["| | |", "|---|---|"]
+        yield from ["| option | meaning |", "|---|---|"]
         yield from (f"| `{left.replace('|', chr(92) + '|')}` | {' '.join(right.split())} |" for left, right in records)
         yield ""

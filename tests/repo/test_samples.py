@@ -14,6 +14,8 @@ from tests.samples import DOCS, comparing, not_printed, rewritten, sections
 
 ROOT = DOCS.parent
 NOT_YET = {
+    "quickstart.md",
+    "scripting.md",
     "../README.md",
     "backup.md",
     "clients.md",

@@ -1,0 +1,42 @@
+#!/bin/sh
+# nightly.sh CLUSTER [NODE]: purges the log on every node, and then rebuilds NODE if one is named.
+# CLUSTER is the name of both the context and the cluster. Needs jq.
+set -eu
+cluster=${1:?usage: nightly.sh CLUSTER [NODE]}
+node=${2:-}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# Runs raftctl, with up to 5 attempts if the exit code says that the failure may pass.
+ctl() {
+    for attempt in 1 2 3 4 5; do
+        status=0
+        raftctl -c "$cluster" -o json "$@" >"$work/result" 2>"$work/error" || status=$?
+        case $status:$attempt in
+            4:[1-4] | 6:[1-4] | 11:[1-4]) sleep "$attempt" ;;
+            *) return "$status" ;;
+        esac
+    done
+}
+
+refused_by() {
+    jq -se --arg rule "$1" 'any(.code == "refused" and (.rule_ids | index($rule)))' "$work/error" >/dev/null
+}
+
+fail() {
+    cat "$work/result" "$work/error" >&2
+    exit "$status"
+}
+
+if ! ctl purge-log --upto snapshot --all --yes; then
+    refused_by snapshot-covers || fail
+    echo "A node has no snapshot yet; taking one."
+    ctl trigger snapshot --all || fail
+    ctl purge-log --upto snapshot --all --yes || fail
+fi
+jq -r '.data.items[] | "node \(.node): purged up to \(.effective.upto)"' "$work/result"
+
+if [ -n "$node" ]; then
+    ctl rejoin-node "$node" --yes --confirm "$cluster" || fail
+    jq -r '.data | "node \(.node): rebuilt, and equal to the leader at entry \(.proof.index)"' "$work/result"
+fi

@@ -1,0 +1,138 @@
+"""Writes the tables of docs/limits.md, with each number taken from the constant that enforces it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from raft_engine.config import Config
+from raft_engine.kv import commands, store
+from raft_engine.management import admission, authentication, events, request_response
+from raft_engine.management.http import connection, parser
+from raft_engine.management.routes import kv, kv_replies
+from raft_engine.recipes import endpoints, state
+from raft_engine.runtime import waiting_writes
+from raft_engine.transport import listener
+from raft_engine.types import entry, reply
+from raftctl.client import http_types
+from raftctl.config import reading
+from scripts.generated_blocks import filled, table
+
+PAGE: Final = Path("docs/limits.md")
+
+
+def size(count: int) -> str:
+    """Return a number of bytes in the largest unit that divides it."""
+    units = ((1 << 20, "MiB"), (1 << 10, "KiB"))
+    return next((f"{count // unit} {name}" for unit, name in units if count > 1024 and not count % unit), f"{count:,} bytes")
+
+
+_REFUSED: Final = "The request is refused."
+_OVERLOADED: Final = "Further writes are refused as `overloaded`. Such a write was not accepted, so you can repeat it."
+LIMITS: Final = {
+    "Keys and values": [
+        ("key", f"1 to {size(commands.KEY_BYTES_MAX)}, before percent-encoding", _REFUSED),
+        ("value", size(commands.VALUE_BYTES_MAX), _REFUSED),
+        (
+            "`ops` in one request",
+            f"{commands.OPERATIONS_MAX:,}, and {size(kv.OPERATIONS_BODY_BYTES_MAX)} together",
+            _REFUSED,
+        ),
+        (
+            "keys in one reply",
+            f"{kv.LIST_MAX:,} ({kv.LIST_DEFAULT} without `limit`, {kv.PACKED_MAX:,} with `packed`), and {size(kv_replies.LIST_BYTES_MAX)}",
+            "The field `next` leads to the rest.",
+        ),
+        ("`Idempotency-Key`", size(commands.IDEMPOTENCY_KEY_BYTES_MAX), _REFUSED),
+        (
+            "remembered `Idempotency-Key`s of writes",
+            f"{store.REMEMBERED_MAX:,}, also across restarts",
+            "The oldest is forgotten.",
+        ),
+    ],
+    "Writes in progress": [
+        (
+            "writes in flight on the leader",
+            size(waiting_writes.UNAPPLIED_BYTES_MAX),
+            "Further writes wait. If they time out, they are refused as `overloaded`.",
+        ),
+        ("bytes of waiting writes", f"{size(Config().max_uncommitted_bytes)} (`max_uncommitted_bytes`)", _OVERLOADED),
+        ("waiting requests", f"{Config().api_channel_size:,} (`api_channel_size`)", _OVERLOADED),
+    ],
+    "HTTP clients of a node": [
+        (
+            "connections, including each `raftctl watch`",
+            f"{admission.CONNECTIONS_MAX:,}, or the open-file limit minus {admission.RESERVED_DESCRIPTORS} if that is less",
+            (
+                f"The node closes a connection that sent nothing in its first second, or that has been idle for {admission.IDLE_S:g} s. "
+                "If there is none, the new connection gets status 503."
+            ),
+        ),
+        ("unused connection", f"{connection.KEEP_ALIVE_S} s", "The node closes the connection."),
+        (
+            "request line and headers",
+            f"{size(parser.HEADER_BYTES_MAX)}, and {parser.HEADER_COUNT_MAX} headers",
+            "The request gets status 431.",
+        ),
+        ("request bodies in flight", f"{size(admission.BODIES_BYTES_MAX)} together", _REFUSED),
+        (
+            "replies that clients have not read",
+            f"{size(admission.UNSENT_BYTES_MAX)} together",
+            "The client that has been stalled longest is disconnected. Pipelined requests wait until earlier replies are read.",
+        ),
+        ("`?wait=`", f"{request_response.WAIT_S_MAX / 60:g} minutes", "Ask again to wait longer."),
+        (
+            "events that a reconnecting client has missed",
+            f"{events.KEPT_MAX:,}",
+            "The client gets the whole status instead.",
+        ),
+    ],
+    "Wrong tokens and silent connections": [
+        (
+            "wrong tokens from one address, or from one IPv6 /64",
+            f"{authentication.FREE_GUESSES} different tokens, then one every {authentication.SECONDS_PER_GUESS:g} s",
+            (
+                "The request gets status 429 (`too_many_attempts`), and its token is not checked. A token that this address sent "
+                f"in the last {authentication.REMEMBERED_S / 60:g} minutes does not count as a guess."
+            ),
+        ),
+        (
+            "connections to the Raft port without a handshake",
+            f"{listener.SILENT_OF_HOST_MAX} from one address, for 2 s each",
+            "The node closes a silent connection.",
+        ),
+        (
+            "TLS handshakes in progress from one address",
+            "2 at first, and up to 32 as handshakes succeed",
+            "Further handshakes wait, so that a crowd of clients causes no election.",
+        ),
+        ("duration of a TLS handshake", "10 s for a client, 2 s for a node", "The node closes the connection."),
+    ],
+    "The library": [
+        ("log entry of a custom state machine", size(entry.DATA_BYTES_MAX), "The write is refused."),
+        ("call through `connect`", size(reply.CALL_BYTES_MAX), "The call raises `Rejected`."),
+        (
+            "requests that one event loop sends at a time through `connect`",
+            str(endpoints.CALLS_MAX),
+            "Further calls wait in a queue. Renewals of locks and claims do not wait in that queue.",
+        ),
+        (
+            "sessions of connected processes",
+            f"{state.SESSIONS_MAX:,}",
+            (
+                "The cluster drops the session that has been unused longest, and its process opens a new one. "
+                "Only a call that the process was repeating raises `OutcomeUnknown`."
+            ),
+        ),
+    ],
+    "raftctl": [
+        ("text file, such as the configuration", size(reading.BYTES_MAX), "The file is refused."),
+        ("reply of a node", size(http_types.REPLY_BYTES_MAX), "The command fails."),
+    ],
+}
+
+
+def page() -> str:
+    """Return the whole page."""
+    blocks = [f"## {title}\n\n{table(('what', 'limit', 'beyond the limit'), rows)}" for title, rows in LIMITS.items()]
+    return filled(PAGE, {"limits": "\n\n".join(blocks)})
