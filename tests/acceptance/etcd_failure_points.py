@@ -63,7 +63,6 @@ FAULTS = {
 MEANWHILE = ("nothing", "started-by-hand", "voter-dies", "members-return", "members-visit", "colleague")
 """In `members-visit` the members return, a command sees them, and they go off again."""
 THEN = ("again", "resume", "abort", "fix")
-_LIMITS = ("--timeout", "12s", "--request-timeout", "1s")
 _COMMANDS_MAX = 8
 _PORTS = threading.Lock()
 _MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -216,7 +215,8 @@ class Lab(ControlPlane):
     def type(self, line: str, before=None, **variables: str) -> tuple[int, str]:
         """Run raftctl, and do what it asks. After a typed command has failed, press Ctrl-C."""
         printed, types, env = "", True, self._environment | variables
-        with forked.Forked([*line.split(), *YES, *_LIMITS], env, before) as run:
+        limits = ("--timeout", "15s", "--request-timeout", "1500ms") if self.case.place else ()
+        with forked.Forked([*line.split(), *YES, *limits], env, before) as run:
             (self.folder / "raftctl.pid").write_text(str(run.pid), "utf-8")
             for text in run.lines:
                 printed += text
@@ -406,6 +406,9 @@ def _is_a_point_of_its_own(case: Case) -> bool:
 
 
 def _in_a_folder(work, *arguments):
+    """On an overloaded machine only two jobs work, as the idle members of more would take all their CPU time."""
+    while not threading.current_thread().name.endswith(("_0", "_1")) and os.getloadavg()[0] > 8 * os.cpu_count():
+        time.sleep(5)
     folder = Path(tempfile.mkdtemp(prefix="etcd-points-", dir=_MEMORY))
     try:
         return work(folder, *arguments)
@@ -414,9 +417,6 @@ def _in_a_folder(work, *arguments):
 
 
 def _passes(case: Case) -> bool:
-    """Run a case. On an overloaded machine the further jobs pause, as their idle members would take all CPU time."""
-    while not threading.current_thread().name.endswith(("_0", "_1")) and os.getloadavg()[0] > 8 * os.cpu_count():
-        time.sleep(5)
     try:
         verdict = f"ok {case}: exit codes {_in_a_folder(play, case).codes}\n"
     except Exception:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, needs_etcdutl
+from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
+from tests.acceptance.releases import RELEASED, source_of
 
 pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
 RESTORE = ("backup", "restore", "--etcdutl", str(CURRENT and CURRENT.with_name("etcdutl")))
@@ -119,3 +122,48 @@ def test_a_failed_load_puts_the_old_data_back(tmp_path: Path):
         assert cluster.raftctl(*RESTORE, f"{tmp_path}/cp.db", *YES).returncode == 8
         cluster.wait_for_health()
         assert keys(cluster) == ["key-1"]
+
+
+def test_a_snapshot_brings_its_old_password_along_and_the_plan_notes_a_full_database(tmp_path: Path):
+    with EtcdCluster(tmp_path, 1, ("--bcrypt-cost", "4", f"--quota-backend-bytes={1 << 20}"), program=CURRENT) as cluster:
+        cluster.form()
+        assert not cluster.fill(20, 120_000)
+        for words in (["user", "add", "root:old"], ["user", "grant-role", "root", "root"], ["auth", "enable"]):
+            assert cluster.etcdctl(*words).returncode == 0
+        cluster.done("--user", "root", "snapshot", "save", f"{tmp_path}/cp.db", RAFTCTL_PASSWORD="old")
+        for words in (["root:old", "auth", "disable"], ["root:old", "user", "delete", "root"]):
+            assert cluster.etcdctl("--user", *words).returncode == 0
+        for words in (["user", "add", "root:new"], ["user", "grant-role", "root", "root"], ["auth", "enable"]):
+            assert cluster.etcdctl(*words).returncode == 0
+        restore = (*RESTORE, f"{tmp_path}/cp.db", "--driver", "local", *YES)
+        stopped = cluster.raftctl("--user", "root", *restore, RAFTCTL_PASSWORD="new")
+        assert (stopped.returncode, "the users and passwords of the snapshot apply now" in stopped.stderr) == (9, True)
+        assert "the quota is 1.0 MiB" in stopped.stderr
+        run = re.search(r"runs resume (\S+)", stopped.stderr)[1]
+        cluster.done("--user", "root", "runs", "resume", run, RAFTCTL_PASSWORD="old")
+
+
+@pytest.mark.parametrize(
+    ("line", "verb"),
+    [("rejoin-node 2", "wipe"), ("rolling-restart", "start"), ("backup restore {}", "stop"), ("backup restore {}", "load")],
+)
+def test_a_run_that_0_3_0_has_begun_is_resumed(tmp_path: Path, line, verb):
+    released = source_of(RELEASED["0.3.0"], tmp_path)
+    with EtcdCluster(tmp_path, program=CURRENT) as cluster:
+        cluster.form()
+        cluster.etcdctl("put", "key-1", "x")
+        cluster.done("snapshot", "save", f"{tmp_path}/cp.db")
+        cluster.add_driver()
+        script, config = tmp_path / "member.sh", tmp_path / "config.toml"
+        exchange = f"load | restore) sh {Path(__file__).parents[2]}/examples/etcd/etcd-data.sh $1 $3 $2 ;;\nesac"
+        working = script.read_text("utf-8").replace("esac", exchange)
+        more = "".join(f'\n{one} = "sh {script} {one} {{name}} {{retired}}"' for one in ("load", "restore"))
+        config.write_text(config.read_text("utf-8").replace('driver = "command"', f'driver = "command"{more}'), "utf-8")
+        script.write_text(f'[ "$1 $2" != "{verb} m2" ] || exec kill -9 $PPID\n{working}', "utf-8")
+        words = [sys.executable, "-m", "raftctl", *line.format(f"{tmp_path}/cp.db {' '.join(RESTORE[2:])}").split(), *YES]
+        assert subprocess.run(words, cwd=released, env=environment(tmp_path), check=False, timeout=120).returncode == -9
+        script.write_text(working, "utf-8")
+        (journal,) = tmp_path.glob("state/runs/*.jsonl")
+        assert '"version":"0.3.0"' in journal.read_text("utf-8")
+        cluster.done("runs", "resume", journal.stem)
+        assert (keys(cluster), cluster.data("status")["failure_tolerance"]) == (["key-1"], 1)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import itertools
+from types import SimpleNamespace
 
 import pytest
 
 from raftctl.actions.etcd import members
+from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.actions.explain import explain_action
 from raftctl.advice import Advice, Command
 from raftctl.checks.advice import workable
@@ -14,6 +16,7 @@ from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.etcd.rebuild import data_agrees
 from raftctl.checks.health import health_of
+from raftctl.client.etcd import sightings
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
@@ -21,7 +24,9 @@ from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import decode, encode, number
 from raftctl.cluster.models import Expect
 from raftctl.config.known_clusters import recall
+from raftctl.config.paths import state_path
 from raftctl.errors import CtlError
+from raftctl.views.etcd_vitals import vitals_view
 
 MEMBERS = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: f"http://m{n}:2379", 5: int(n == 3)}) for n in (1, 2, 3)]})
 
@@ -208,3 +213,30 @@ def test_a_new_member_is_explained_by_its_name():
     observed = client.observe()
     explanation = explain_action(observed, members.add(client, observed, "b=http://b:2380"))
     assert (str(explanation.undo), explanation.data_to_send[0].to) == ("raftctl member remove b", "b")
+
+
+def test_every_answer_is_recorded_for_an_unfinished_restore_under_the_members_own_url():
+    replies = Replies({"m1": 90})
+    replies.behind = {"localhost": itertools.repeat("m1")}
+    state_path().mkdir(parents=True, exist_ok=True)
+    observe(replies, "localhost")
+    assert sightings.seen("run") == set()
+    observe(replies, "localhost")
+    assert sightings.seen("run") == {("7", "http://localhost:2379"), ("7", "http://m1:2379")}
+    sightings.forget("run")
+    observe(replies, "localhost")
+    assert sightings.seen("run") == set()
+
+
+@pytest.mark.parametrize(("is_slow", "reason"), [(True, "m1 did not reply"), (False, "the client URLs serve no /metrics")])
+def test_slow_metrics_are_not_called_missing(is_slow, reason):
+    def metrics(_url, _within_s):
+        if is_slow:
+            raise CtlError("unreachable", "m1 did not reply")
+
+    replies = Replies({"m1": 90})
+    replies.metrics = metrics
+    client = client_of(replies)
+    settings = SimpleNamespace(poll_timeout_s=1.0, context=None, cacert=None, cert=None, key=None)
+    vitals = vitals_of(SimpleNamespace(etcd=client, settings=settings), client.observe(), only_judged=True)
+    assert f"Disks and elections were not checked: {reason}." in vitals_view(client.observe(), vitals, wide=False)

@@ -269,9 +269,9 @@ class MemberDriver:
             self._report = report
 
     def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
-        """Print the command of a verb, if raftctl knows one. An earlier copy of the scripts may not have been typed."""
+        """Print the command of a verb, if raftctl knows one. Only a report proves that the scripts were copied."""
         pod, say = self.machine.pod, self._run.output.say
-        if pod is not None and verb in {"check", "stop"}:
+        if pod is not None and verb in {"check", "stop"} and self._report is None:
             say(printable(f"  $ {pod.copy_command}"))
         if pod is not None or verb in {"load", "restore"}:
             words = self.machine.words(self._run.session, verb, values, self._report)
