@@ -103,6 +103,11 @@ class Channels:
         for channel in self._open.values():
             channel.close()
 
+    def log_out(self) -> None:
+        """Forget the token. It holds a log index, for which a restored cluster would wait instead of refusing it."""
+        if self._login is not None:
+            self._login.token = ""
+
     def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
         """Return the reply to a call that changes nothing. Raises: CtlError."""
         return self._call(url, method, request, within_s, is_change=False)

@@ -60,6 +60,9 @@ class EtcdClient:
     def close(self) -> None:
         self._channels.close()
 
+    def log_out(self) -> None:
+        self._channels.log_out()
+
     @property
     def cluster(self) -> str:
         return self._seen.cluster if self._seen is not None else ""

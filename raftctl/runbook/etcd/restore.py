@@ -237,6 +237,7 @@ class EtcdRestore(Runbook):
         self._await(run, "stopped", driven, lambda: [*listening(members)], polls=POLLS_UNTIL_DOWN)
         for node in driven:
             self._driver(run, node).has_stopped = True
+        run.session.etcd.log_out()
         sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
         sightings.seen(run.run_id)
         return "all members are stopped"
