@@ -191,6 +191,12 @@ def test_a_directory_of_before_there_were_indexes_gets_them(node: Path):
         assert (node / "log" / name).read_bytes() == (GOLDEN / "node" / "log" / name).read_bytes()
 
 
+def without_owner(segment: Path) -> bytes:
+    """Leave out the log's owner, which was 0 in the golden files, and the header's checksum."""
+    data = segment.read_bytes()
+    return data[:52] + data[60:]
+
+
 def test_the_present_version_writes_the_same_segments(tmp_path: Path):
     """As long as their format does not change; fields of a map may be added without a new version,
     records have none.
@@ -199,7 +205,7 @@ def test_the_present_version_writes_the_same_segments(tmp_path: Path):
     segments = sorted(GOLDEN.rglob("*.seg"))
     assert len(segments) == 4
     for path in segments:
-        assert (tmp_path / "made" / path.relative_to(GOLDEN)).read_bytes() == path.read_bytes(), path.name
+        assert without_owner(tmp_path / "made" / path.relative_to(GOLDEN)) == without_owner(path), path.name
 
 
 @pytest.mark.parametrize("number", range(len(MESSAGES)), ids=lambda number: type(MESSAGES[number]).__name__)
@@ -257,7 +263,7 @@ def test_every_entry_of_used_segments_is_read(used_log: Path):
 def test_the_present_version_writes_the_same_used_segments(tmp_path: Path):
     make_v2.make(tmp_path / "made")
     for path in sorted(USED_GOLDEN.rglob("*.seg")):
-        assert (tmp_path / "made" / path.relative_to(USED_GOLDEN)).read_bytes() == path.read_bytes(), path.name
+        assert without_owner(tmp_path / "made" / path.relative_to(USED_GOLDEN)) == without_owner(path), path.name
 
 
 def test_a_node_that_was_fenced_by_the_first_version_that_fences_stays_so(tmp_path):

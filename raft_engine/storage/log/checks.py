@@ -46,12 +46,16 @@ class Marks(msgspec.Struct, frozen=True):
         durable: The last entry that was durable when the marks were written, as they are when the
             log is closed. Seals record this too, but the last seal may share its sector with the
             last record.
+        owner: The `SegmentHeader.owner` of this log's segments, or 0 if an earlier release wrote the marks.
+            The segments of other nodes have the same names and valid checksums, so only this number
+            tells them apart.
     """
 
     purged: LogId = BEFORE_LOG
     newest: LogIndex = LogIndex(0)
     truncate_after: LogIndex | None = None
     durable: LogIndex = LogIndex(0)
+    owner: int = 0
 
 
 def segment_paths(directory: Path, files: Files) -> dict[LogIndex, Path]:
@@ -100,6 +104,17 @@ def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
         files.close(descriptor)
 
 
+def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
+    """Check that a segment and the marks were written for the same log.
+
+    Raises:
+        Damaged: One of the two files comes from another data directory.
+    """
+    if header.owner and marks.owner not in {0, header.owner}:
+        message = f"this log segment or {MARKS_NAME} comes from another data directory"
+        raise Damaged(message, path=str(path), offset=0, hint=LOST_HINT)
+
+
 def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) -> None:
     """Check that a segment follows the entry `last` (None: it is the first one).
 
@@ -127,6 +142,7 @@ def load_segment(
             segment is not damage.
     """
     header = decode_segment_header(data, str(path))
+    check_owner(header, path, marks)
     check_segment_header(header, path, last)
     upto, durable = (marks.truncate_after, marks.durable) if is_newest else (None, 0)
     scan = scan_segment(data, header, str(path), upto, durable)

@@ -51,7 +51,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         previous: The id of entry `first_index - 1`.
-        salt: A random number for each segment.
+        salt: The low 32 bits are random for each segment. The high 32 bits are the `owner`.
         is_reused: Whether the file was another segment before.
     """
 
@@ -59,6 +59,11 @@ class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     previous: LogId
     salt: int
     is_reused: bool = False
+
+    @property
+    def owner(self) -> int:
+        """A random number that all segments of one log share, or 0 in a segment of an earlier release."""
+        return self.salt >> 32
 
     @property
     def seals(self) -> Seals:

@@ -41,6 +41,7 @@ from raft_engine.storage.log.checks import (
     MARKS_NAME,
     SEGMENT_SUFFIX,
     Marks,
+    check_owner,
     check_purge_mark,
     check_segment_header,
     check_segment_names,
@@ -387,15 +388,16 @@ class SegmentLog:
             self._files.fdatasync(_open_file(active))
         if self._marks.newest == 0:
             self._before_first_segment()
-        header = SegmentHeader(
-            LogIndex(self._last.index + 1), self._last, self._files.random_bits(32), self._spare.is_reused
-        )
+        salt = self._files.random_bits(32)
+        # an earlier release drops the owner from the marks, but not from the segments
+        owner = self._marks.owner or max((each.header.owner for each in self._segments), default=0) or salt
+        header = SegmentHeader(LogIndex(self._last.index + 1), self._last, owner << 32 | salt, self._spare.is_reused)
         path = self._segment_path(header.first_index)
         encoded = encode_segment_header(header)
         descriptor = self._spare.take(path, encoded)
         segment = Segment(path, header, self._files.size(descriptor))
         segment.descriptor, segment.durable = descriptor, segment.end
-        self._mark(newest=header.first_index, durable=self._last.index)
+        self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
         if active is not None:
             self._seal(active, header)
         self._reader.add(segment)
@@ -525,31 +527,31 @@ class SegmentLog:
             self._reader.purged = self._marks.purged
             self._spare = SpareSegment(self.directory, self._segment_bytes, files)
             undo.callback(self._close_segments)
-            self._load(self._without_leftovers(segments))
+            self._load(segments)
             files.fsync_dir(self.directory)
             files.fsync_dir(directory)
             undo.pop_all()
 
-    def _without_leftovers(self, paths: dict[LogIndex, Path]) -> list[Path]:
-        """Return the valid segments, after removing those whose removal a crash interrupted."""
-        firsts = sorted(paths)
-        unfinished = [first for first in firsts if first > self._marks.newest]
-        following = pairwise(firsts)
-        purged = [first for first, next_first in following if next_first <= self._marks.purged.index + 1]
-        for first in sorted({*unfinished, *purged}, reverse=True):
-            self._files.unlink(paths.pop(first))
-        sealed = {index_path(path).name for first, path in paths.items() if first != self._marks.newest}
+    def _remove_leftovers(self, found: dict[LogIndex, Path], kept: list[Path]) -> None:
+        """Remove the segments whose removal a crash interrupted, and the indexes that no full segment has."""
+        for path in sorted({*found.values()} - {*kept}, reverse=True):
+            self._files.unlink(path)
+        sealed = {index_path(path).name for path in kept[:-1]}
         for name in self._files.names(self.directory):
             if name.endswith(INDEX_SUFFIX) and name not in sealed:
                 self._files.unlink(self.directory / name)
-        return [paths[first] for first in sorted(paths)]
 
-    def _load(self, paths: list[Path]) -> None:
-        marks = self._marks
+    def _load(self, found: dict[LogIndex, Path]) -> None:
+        marks, firsts = self._marks, sorted(found)
+        purged = {first for first, next_first in pairwise(firsts) if next_first <= marks.purged.index + 1}
+        paths = [found[first] for first in firsts if first <= marks.newest and first not in purged]
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
-        self._last = marks.purged
         heads = [read_segment_header(path, self._files) for path in paths]
+        for path, (header, _) in zip(paths, heads, strict=True):
+            check_owner(header, path, marks)
+        self._remove_leftovers(found, paths)  # not earlier: the marks of another log would name other leftovers
+        self._last = marks.purged
         left = [self._verified_bytes - size for size in accumulate(size for _, size in reversed(heads[:-1]))][::-1]
         for path, head, (following, _), bytes_left in zip(paths, heads, heads[1:], left, strict=False):
             self._load_sealed(path, *head, following, is_verified=bytes_left >= 0)
