@@ -31,7 +31,10 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.unreadable import UNREADABLE
 
-BACKUP_VERSION: Final = 1
+BACKUP_VERSION: Final = 2
+"""Only a backup that lacks damaged keys has this version. An earlier release would not see that keys
+are missing, so it must refuse the file."""
+_COMPLETE_VERSION: Final = 1
 BACKUP_SUFFIX: Final = ".raftbackup"
 DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
 LEFT_OUT_BYTES_MAX: Final = 512 * 1024
@@ -141,7 +144,8 @@ def encode_header(description: BackupDescription) -> bytes:
         raise ValueError(
             f"the description of a backup has {len(encoded)} bytes; at most {DESCRIPTION_BYTES_MAX} are allowed"
         )
-    covered = _HEADER.pack(_MAGIC, BACKUP_VERSION, 0, len(encoded), 0)[:-4]
+    version = _COMPLETE_VERSION if description.left_out is None else BACKUP_VERSION
+    covered = _HEADER.pack(_MAGIC, version, 0, len(encoded), 0)[:-4]
     return covered + zlib.crc32(encoded, zlib.crc32(covered)).to_bytes(4, "little") + encoded
 
 

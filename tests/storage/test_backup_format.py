@@ -22,7 +22,7 @@ from raft_engine.storage.backup_format import BackupChecksum, BackupReader, enco
 from raft_engine.storage.snapshot_format import encode_snapshot
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.snapshot import SnapshotMeta
-from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP, make
+from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP, SALVAGED, make
 from tests.storage.golden.make_v1 import KEYS, LAST
 
 GOLDEN = Path(__file__).parent / "golden" / "backup" / "v1.raftbackup"
@@ -56,6 +56,17 @@ def test_the_golden_backup_is_read_whole():
 def test_the_present_version_writes_the_same(tmp_path: Path):
     make(tmp_path / "made")
     assert (tmp_path / "made").read_bytes() == GOLDEN.read_bytes()
+
+
+def test_a_backup_that_lacks_keys_has_a_version_that_earlier_releases_refuse(tmp_path: Path, monkeypatch):
+    data = GOLDEN.with_name("v2.raftbackup").read_bytes()
+    backup = BackupReader(io.BytesIO(data).read, "file")
+    assert (backup.description, set(decode_state(backup.chunks(), LAST).items)) == (SALVAGED, set(KEYS))
+    make(tmp_path / "made", SALVAGED)
+    assert (tmp_path / "made").read_bytes() == data
+    monkeypatch.setattr(backup_format, "BACKUP_VERSION", 1)
+    with pytest.raises(NewerFormat):
+        read(data)
 
 
 def test_any_byte_that_is_missing_altered_or_too_many_is_noticed():
