@@ -215,6 +215,17 @@ def test_a_snapshot_with_a_damaged_body_can_be_made_again(directory):
     assert report["next"] == ["with the node running: raftctl rejoin-node 1"]
 
 
+@pytest.mark.parametrize("lost", ["hard_state", "log/marks"])
+@pytest.mark.parametrize(("voters", "command"), [((1,), "raft-engine new-cluster"), ((1, 2), "raftctl recover plan")])
+def test_no_rejoin_is_advised_where_the_other_voters_have_no_quorum(tmp_path, lost, voters, command):
+    directory = used(tmp_path / "n1")
+    directory.snapshots.build(log_id(1, 40), stored(1, 35, *voters), [b"state"])
+    directory.close()
+    remove(tmp_path / "n1", lost)
+    steps = "\n".join(describe(tmp_path / "n1")["next"])
+    assert (command in steps, "rejoin-node" in steps) == (True, False)
+
+
 def test_a_damaged_state_machine_alone_is_moved_away(directory):
     problem = {"path": "x/sm/state-1.db", "offset": None, "message": "altered"}
     report = describe(directory, state_machine=(None, [problem]))
@@ -232,7 +243,7 @@ def test_a_later_format_is_not_called_damage(directory):
     (directory / "hard_state").write_bytes(page)
     report = describe(directory)
     assert kinds(report) == [("hard_state", "newer_format")]
-    assert report["next"] == ["install the version of the program that wrote it, or a later one"]
+    assert report["next"] == ["install the version of raft-engine that wrote this directory, or a later one"]
 
 
 def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(directory):

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import Membership
 
 Report = dict[str, Any]
 
@@ -85,40 +86,53 @@ def _problem(message: str, part: Part, kind: Kind, path: str, offset: int | None
     }
 
 
-def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None) -> list[str]:
-    """Return the steps that solve all these problems, in order, as commands where possible."""
-    kinds = {Kind(problem["kind"]) for problem in problems}
+def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, membership: Membership | None) -> list[str]:
+    """Return the steps that solve all these problems, in order, as commands where possible.
+
+    Args:
+        membership: The newest membership that the directory is known to hold, if there is one.
+    """
+    kinds, parts = {Kind(problem["kind"]) for problem in problems}, {problem["part"] for problem in problems}
     node = str(node_id) if node_id is not None else "NODE"
     place = quote(str(directory))
     if Kind.UNREADABLE in kinds:
         return [
-            "find the cause first: mounts, owner and mode of the files, the kernel's log (dmesg) for errors of the disk",
+            "find the cause first: check the mounts, the owner and mode of the files, and the kernel log (dmesg)",
             f"then repeat: raft-engine inspect {place}",
         ]
     if Kind.NEWER_FORMAT in kinds:
-        return ["install the version of the program that wrote it, or a later one"]
-    if Kind.LOST_VOTE in kinds:
-        return [
-            "the vote is lost: the node has to return with a new incarnation and an empty directory:",
-            f"mv {place} {place}.lost, keep it until the cluster is healthy again",
-            "start the node with an empty directory: raft-engine serve --config node.toml",
-            f"raftctl rejoin-node {node} --blank",
-        ]
-    parts = {problem["part"] for problem in problems}
-    if Kind.LOST_ENTRIES in kinds:
-        alone = [
-            f"if no other node has the data, save the intact keys: raft-engine backup {place} FILE --skip-damaged",
-            "then restore that or an earlier backup: raft-engine new-cluster --config node.toml --from FILE",
-        ]
-        return [
-            "the vote is kept: the node gets the rest from the other nodes:",
-            "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
-            f"raftctl rejoin-node {node}",
-            *(alone if Part.STATE_MACHINE.value in parts else []),
-        ]
-    if parts == {Part.STATE_MACHINE.value}:
+        return ["install the version of raft-engine that wrote this directory, or a later one"]
+    if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE.value}:
         return [
             f"stop the node, then: mv {place}/sm {place}/sm.bad",
             "start it: the state machine is rebuilt from the full snapshot and the log",
+        ]
+    restore = [
+        f"save the intact keys: raft-engine backup {place} FILE --skip-damaged",
+        "then restore that or an earlier backup: raft-engine new-cluster --config node.toml --from FILE",
+    ]
+    voters = () if membership is None or membership.allows_rejoin else membership.voter_ids()
+    if voters and (node_id is None or node_id in voters):
+        if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT.value}:
+            return [f"after the next write, replace the snapshot of the running node: raftctl snapshot --node {node}"]
+        if len(voters) == 1:
+            return ["this node is the only voter, so no other voter has its data:", *restore]
+        return [
+            "the other voter has no quorum alone, so it cannot rebuild this node:",
+            "stop both nodes, then follow docs/disaster.md: raftctl recover plan",
+        ]
+    if Kind.LOST_VOTE in kinds:
+        return [
+            "the vote is lost, so the node has to return with an empty directory:",
+            f"mv {place} {place}.lost, and keep that until the cluster is healthy again",
+            "start the node with an empty directory: raft-engine serve --config node.toml",
+            f"raftctl rejoin-node {node} --blank",
+        ]
+    if Kind.LOST_ENTRIES in kinds:
+        return [
+            "the vote is intact, and the node gets the rest from the other nodes:",
+            "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
+            f"raftctl rejoin-node {node}",
+            *([f"if no other node has the data, {restore[0]}", restore[1]] if Part.STATE_MACHINE.value in parts else []),
         ]
     return [f"with the node running: raftctl rejoin-node {node}"]

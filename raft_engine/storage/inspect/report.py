@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
@@ -70,7 +70,7 @@ from raft_engine.storage.snapshot_files import (
 from raft_engine.storage.snapshot_format import check_snapshot
 from raft_engine.types.ids import LogIndex, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import Membership
+from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
 Report = dict[str, Any]
@@ -150,11 +150,8 @@ def describe(
     identity = inspection.found_identity
     report["problems"] = inspection.problems
     report["notes"] = inspection.notes
-    report["next"] = (
-        next_steps(inspection.problems, path, identity.node_id if identity is not None else None)
-        if inspection.problems
-        else []
-    )
+    node_id = identity.node_id if identity is not None else None
+    report["next"] = next_steps(inspection.problems, path, node_id, inspection.membership()) if inspection.problems else []
     return report
 
 
@@ -184,6 +181,8 @@ class _Inspection:
         self._knows_vote = False
         self._log: LogState | None = None
         self._newest: SnapshotMeta | None = None
+        self._logged: Sequence[StoredMembership] = ()
+        """The memberships in the readable part of the log."""
 
     def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
         """Return the result of `look`, or None if the part is unreadable. Repeat it if the files
@@ -310,6 +309,7 @@ class _Inspection:
             self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
             self._log = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
+        self._logged = outline.memberships
         self._inspect(Part.LOG, directory, partial(self._noted_damage, directory, paths))
         if self._knows_vote:
             self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
@@ -388,9 +388,17 @@ class _Inspection:
     def _is_unknown_member(self) -> bool:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
         identity = self.found_identity
-        known = [*(self._log.memberships if self._log else ()), *([self._newest.membership] if self._newest else ())]
+        known = self._memberships()
         me = identity and PeerId(identity.node_id, identity.incarnation)
         return bool(known) and all(me not in stored.membership.members() for stored in known)
+
+    def _memberships(self) -> list[StoredMembership]:
+        return [*self._logged, *([self._newest.membership] if self._newest else ())]
+
+    def membership(self) -> Membership | None:
+        """Return the newest membership in the log and the snapshots, if any can be read."""
+        newest = max(self._memberships(), key=lambda stored: stored.log_id, default=None)
+        return None if newest is None else newest.membership
 
     def application_files(self) -> list[str]:
         """Return the names in the state machine's directory that the engine did not put there."""
