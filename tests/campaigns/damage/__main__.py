@@ -9,6 +9,7 @@ import itertools
 import multiprocessing
 import secrets
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -18,7 +19,7 @@ from pathlib import Path
 
 from tests.campaigns.damage.batches import Result, batches, play
 from tests.campaigns.damage.cases import CASES, FILES, case_of
-from tests.campaigns.damage.programs import LAYERS
+from tests.campaigns.damage.programs import LAYERS, detach
 from tests.campaigns.damage.rounds import OUTCOMES
 
 
@@ -37,6 +38,7 @@ def main() -> int:
     wanted = {case for case in CASES if all(part in str(case) for part in parts)}
     if not wanted:
         parser.error(f"no case has {options.only!r}; an example of a case: {CASES[0]}")
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the jobs and their nodes end with this process
     first = secrets.randbelow(10**9) if options.first == "new" else int(options.first)
     seeds = list(itertools.islice((seed for seed in itertools.count(first) if case_of(seed) in wanted), options.rounds))
     directory = Path(tempfile.mkdtemp(prefix="damage-", dir=options.directory)).absolute()
@@ -55,7 +57,7 @@ def main() -> int:
 
 def _play_all(seeds: list[int], directory: Path, options: argparse.Namespace) -> list[Result]:
     results: list[Result] = []
-    with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
+    with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn"), detach) as pool:
         waiting = [
             pool.submit(play, batch, directory, options.without, stops=not options.keep_going, verbose=options.verbose)
             for batch in batches(seeds)

@@ -20,7 +20,7 @@ from tests.campaigns.damage.history import History
 from tests.campaigns.damage.nodes import Cluster, Shape
 from tests.campaigns.damage.rounds import Round
 
-ROUNDS_PER_CLUSTER = 10
+ROUNDS_PER_CLUSTER = 15
 
 
 class Result(NamedTuple):

@@ -18,7 +18,7 @@ from tests.campaigns.damage.nodes import Cluster, Node, until
 KEY_MARK = "key-"
 KEYS = [f"{KEY_MARK}{number:03}-{'k' * 70}" for number in range(120)]
 """Long names give the index of the database several pages."""
-PAUSE_S = 0.2
+PAUSE_S = 0.4
 """Between two requests, unless the campaign waits for writes."""
 
 
@@ -72,7 +72,7 @@ class History:
 
         def is_done():
             with self._changed:
-                self._changed.wait_for(lambda: self.written >= self._wanted, 0.3)
+                self._changed.wait_for(lambda: self.written >= self._wanted, 0.8)
             return self.written >= self._wanted or unless()
 
         until(is_done, f"{count} more writes", pause_max_s=0)
@@ -137,7 +137,7 @@ class History:
                 method, key, value, headers, expected = self._next_write(dice)
             while (reply := nodes[at].ask(method, f"/v1/kv/{key}?timeout=2s", value, headers)).status not in {200, 404, 412}:
                 at = (at + 1) % len(nodes)
-                if at == 0 and self._over.wait(0.05):
+                if at == 0 and self._over.wait(0.15):
                     return
             if reply.status != expected:
                 self._report(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import json
 import shutil
 import threading
@@ -17,9 +18,10 @@ NAME = "orders"
 NO_CHECKSUMS = "state_unchecked"
 """The alarm of every node while layer 1 is taken out."""
 RAFT = {
-    "election_timeout_min_ms": 1000,
-    "election_timeout_max_ms": 2000,
-    "heartbeat_interval_ms": 200,
+    "election_timeout_min_ms": 1200,
+    "election_timeout_max_ms": 2400,
+    "heartbeat_interval_ms": 400,
+    "busy_poll_us": 0,
     "snapshot_logs_since_last": 0,
     "max_in_snapshot_log_to_keep": 40,
 }
@@ -45,9 +47,9 @@ class Reply(NamedTuple):
         return json.loads(self.body)
 
 
-def until(attempt, what: str, pause_max_s: float = 0.25):
+def until(attempt, what: str, pause_max_s: float = 0.4):
     """Call `attempt` until it returns something true, and return that."""
-    end, pause_s = time.monotonic() + DEADLINE_S, 0.02
+    end, pause_s = time.monotonic() + DEADLINE_S, 0.04
     while not (result := attempt()):
         assert time.monotonic() < end, f"not within {DEADLINE_S:g} s: {what}"
         time.sleep(pause_s)
@@ -187,13 +189,13 @@ class Cluster:
 
     def leader(self) -> Node:
         """Wait for a leader. An election is asked for, as the timeouts are long."""
+        turns = itertools.cycle(self.nodes)
 
         def found():
-            for node in self.nodes:
-                if leader := self.current_leader():
-                    return leader
-                if (status := node.status()) and status["state"] == "follower" and not status["alarms"]:
-                    node.ask("POST", "/v1/trigger/elect?wait=500ms", {})
+            if leader := self.current_leader():
+                return leader
+            if (status := (node := next(turns)).status()) and status["state"] == "follower" and not status["alarms"]:
+                node.ask("POST", "/v1/trigger/elect?wait=500ms", {})
             return None
 
         return until(found, "a leader")

@@ -70,8 +70,7 @@ def _run(words, log, out, environment, without):
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
 
-    os.setsid()  # as under a service manager
-    threading.Thread(target=_end_with_campaign, daemon=True).start()
+    detach()
     os.chdir(log.parent)
     os.dup2(os.open(out, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), 1)
     os.dup2(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), 2)
@@ -86,6 +85,15 @@ def _run(words, log, out, environment, without):
     sys.exit(int(code))
 
 
-def _end_with_campaign():
+def detach() -> None:
+    """Give this process a session of its own, as a service manager does, and end it with its parent.
+
+    Linux shares the CPU between sessions, so a job is not starved by its own nodes either.
+    """
+    os.setsid()
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+
+
+def _end_with_parent():
     multiprocessing.parent_process().join()
     os._exit(1)

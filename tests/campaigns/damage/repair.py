@@ -51,7 +51,10 @@ def inspect(node: Node) -> dict:
 
 def follow_inspect(node: Node, report: dict) -> bool:
     node.cluster.note(f"inspect: {[problem['message'] for problem in report['problems']]}")
-    return _follow(node.cluster, node, "\n".join(report["next"]))
+    advice = "\n".join(report["next"])
+    if re.search("new-cluster|recover plan", _ALTERNATIVE.split(advice)[0]):
+        raise NoRepairError(f"inspect advises a recovery: {advice}")
+    return _follow(node.cluster, node, advice)
 
 
 def _for_refused_start(node: Node) -> str:

@@ -145,7 +145,7 @@ class Round:
         words = ("raftctl", "rejoin-node", target.id, "--yes", "--confirm", NAME)
         rejoin, arriving = self._cluster.spawn(*words), target.data / "snapshots" / "receiving.tmp"
         if not is_early:
-            until(lambda: _size(arriving) or rejoin.code is not None, "the transfer begins", pause_max_s=0.02)
+            until(lambda: _size(arriving) or rejoin.code is not None, "the transfer begins", pause_max_s=0.04)
             self._spoil()
         self._cluster.ended(rejoin, *words)
         if target is not self._victim:
@@ -167,11 +167,11 @@ class Round:
             cluster.note(f"the nodes report: {troubles}")
             self._name(REFUSED if not victim.is_alive else STOPPED if f"{victim}: no engine" in troubles else ALARM)
             spread = [
-                one for one in troubles if re.search("state_damaged|engine_failed", one) and not one.startswith(f"{victim}:")
+                one
+                for one in troubles
+                if re.search("state_damaged|engine_failed|older_copy", one) and not one.startswith(f"{victim}:")
             ]
-            # a leader that meets entries which it has not sent takes itself for an older copy, and stops
-            is_ahead = (self._case.file, self._case.damage) == ("segment", "other node's")
-            assert not spread or is_ahead, f"the damage has reached another node: {spread}"
+            assert not spread, f"the damage has reached another node: {spread}"
             if f"{victim}: state_damaged" in troubles and self._case.voters >= 3:
                 self._check_out_of_service()
             if not any("state_differs" in one for one in troubles) or self._case.voters >= 3:
