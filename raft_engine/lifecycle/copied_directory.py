@@ -1,9 +1,21 @@
 """Keeps a node on a copied data directory from participating until the other voters have confirmed
 its state.
 
-    moved or copied        it asks the other voters (`core/copy_confirmation`), then participates
-    an older copy          it is fenced permanently: only a new incarnation can rejoin
-    the cluster was replaced by another one: the same
+The problem: Raft assumes that a node never forgets a vote or an acknowledged entry. A directory that
+was restored from a backup or cloned with its machine has forgotten everything after the copy was
+taken, and all its checksums are valid. Such a node could vote twice in one term, or help to elect a
+leader that lacks a committed entry.
+
+The simple answer is to refuse every copy. It fails because operators move nodes by copying their
+directories, and a copy that was taken after a clean shutdown has lost nothing. The node cannot tell
+the two cases apart: only its peers know whether it has run since.
+
+So the node detects that its directory is a copy (`storage/identity`), and its peers judge the copy:
+
+    moved or copied           the node asks the other voters (`core/copy_confirmation`), takes over
+                              their term and the end of their logs, and then participates
+    a peer knows a later run  the node is fenced permanently, and only a new incarnation can rejoin
+    the cluster was replaced  the node is fenced in the same way
 
 Source: docs/decisions, 17.
 """
@@ -25,7 +37,7 @@ from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, Bootstra
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, PeerId
-from raft_engine.types.membership import NodeAddress, StoredMembership
+from raft_engine.types.membership import StoredMembership
 from raft_engine.types.metrics import Alarm, RaftMetrics
 
 logger = logging.getLogger("raft_engine.node")
@@ -134,8 +146,8 @@ class CopiedDirectory:
             raft.fail(error)
 
     async def confirm(self, raft: Raft, is_running: Callable[[], bool]) -> None:
-        """Ask the other voters until they confirm the state of this copy; then let the engine take
-        part.
+        """Ask the other voters until they confirm the state of this copy; then let the engine
+        participate.
         """
         since = asyncio.get_running_loop().time()
         while is_running():
@@ -145,7 +157,7 @@ class CopiedDirectory:
                 await self.fence(raft, verdict.outdated)
                 return
             if verdict.hard_state is not None and is_running():
-                logger.warning("%s; the other voters have confirmed what it must know", self.excluded)
+                logger.warning("%s; the other voters have confirmed the copy", self.excluded)
                 await raft.confirm_copy(verdict.hard_state)
                 await asyncio.to_thread(self._data_dir.confirm_copy)
                 return
@@ -171,21 +183,27 @@ class CopiedDirectory:
         return verdict
 
     async def _answers(self, seen: RaftMetrics, claims: Boot | None) -> dict[PeerId, Recollection]:
-        """Ask every voter once that is named in any known configuration; learners, too, if it is a
-        claim. They may become voters later.
+        """Ask each voter of every known configuration once, and return the answers. A claim also goes
+        to the learners, because they may become voters later.
+
+        A wiped log knows only the initial members, and all of them may have been replaced since. So
+        the peers that this node has met are asked too, only to learn who the voters are.
         """
         known = self.known(seen)
-        addresses = _addresses(known)
+        met = {peer.peer: peer.address for peer in self._data_dir.identity.known if peer.address}
+        guides = set(met) if seen.membership.membership.is_empty else set()
+        addresses = {peer: met[peer] for peer in guides} | _addresses(known)
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
-        learners = others_to_tell(self.me, known) if claims is not None else set()
-        while whom := (voters_to_ask(self.me, known, answers) | learners) - asked:
-            asked |= whom
-            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claims) for peer in sorted(whom)))
-            answers |= {peer: reply for peer, reply in zip(sorted(whom), replies, strict=True) if reply is not None}
+        needed = voters_to_ask(self.me, known, {}) | (others_to_tell(self.me, known) if claims is not None else set())
+        while whom := sorted((needed | guides) - asked):
+            asked.update(whom)
+            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claims) for peer in whom))
+            answers |= {peer: reply for peer, reply in zip(whom, replies, strict=True) if reply is not None}
             for reply in answers.values():
                 addresses = _addresses((reply.committed_membership, reply.membership)) | addresses
-        return answers
+            needed |= voters_to_ask(self.me, known, answers)
+        return {peer: answer for peer, answer in answers.items() if peer in needed}
 
     def known(self, seen: RaftMetrics) -> Known:
         """Return the configurations to begin with. A wiped log has none; then it is the first one
@@ -211,9 +229,9 @@ class CopiedDirectory:
             was_running=identity.copied is Copied.RUNNING,
         )
 
-    async def _ask_one(self, peer: PeerId, address: NodeAddress, claims: Boot | None) -> Recollection | None:
+    async def _ask_one(self, peer: PeerId, address: str, claims: Boot | None) -> Recollection | None:
         try:
-            reply = await self._ask(address.raft, BootstrapQuery(self._data_dir.identity.cluster, self.me, claims))
+            reply = await self._ask(address, BootstrapQuery(self._data_dir.identity.cluster, self.me, claims))
         except RaftError:
             return None
         return reply.recollection if (reply.node_id, reply.incarnation) == peer else None
@@ -229,5 +247,5 @@ class CopiedDirectory:
         return False
 
 
-def _addresses(known: Known) -> dict[PeerId, NodeAddress]:
-    return {peer: item.membership.nodes[peer.node_id] for item in known for peer in item.membership.members()}
+def _addresses(known: Known) -> dict[PeerId, str]:
+    return {peer: item.membership.nodes[peer.node_id].raft for item in known for peer in item.membership.members()}
