@@ -18,7 +18,7 @@ from tests.campaigns.damage.nodes import Cluster, Node, until
 KEY_MARK = "key-"
 KEYS = [f"{KEY_MARK}{number:03}-{'k' * 70}" for number in range(120)]
 """Long names give the index of the database several pages."""
-PAUSE_S = 0.4
+PAUSE_S = 0.7
 """Between two requests, unless the campaign waits for writes."""
 
 

@@ -47,9 +47,9 @@ class Reply(NamedTuple):
         return json.loads(self.body)
 
 
-def until(attempt, what: str, pause_max_s: float = 0.4):
+def until(attempt, what: str, pause_max_s: float = 0.5):
     """Call `attempt` until it returns something true, and return that."""
-    end, pause_s = time.monotonic() + DEADLINE_S, 0.04
+    end, pause_s = time.monotonic() + DEADLINE_S, 0.08
     while not (result := attempt()):
         assert time.monotonic() < end, f"not within {DEADLINE_S:g} s: {what}"
         time.sleep(pause_s)

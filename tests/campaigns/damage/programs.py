@@ -1,7 +1,7 @@
 """Runs `raft-engine` and `raftctl` as real processes that cost little to start.
 
 Each is forked from a server process that has imported both programs (`loaded`). The child makes its
-log segments small and, on request, takes one layer of the protection against damage out.
+log segments small, polls less often and, on request, takes one layer of the protection against damage out.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from unittest import mock
 DEADLINE_S = 120.0
 """For anything that is awaited. It only matters when something is broken."""
 SEGMENT_BYTES = 8192
+POLL_S = 0.35
+"""The shortest pause between two polls of raftctl, which would otherwise take a third of the CPU time."""
 LAYERS = {
     1: ("raft_engine.kv.connections.has_checksums", lambda *_: False),
     2: ("raft_engine.runtime.loop.EngineLoop.set_damage", lambda *_: None),
@@ -69,6 +71,7 @@ def _run(words, log, out, environment, without):
     from raft_engine.commands import program as engine
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
+    from raftctl.deadline import Deadline
 
     detach()
     os.chdir(log.parent)
@@ -77,6 +80,8 @@ def _run(words, log, out, environment, without):
     for name in [name for name in os.environ if name.startswith(("RAFTCTL_", "XDG_"))]:
         del os.environ[name]
     os.environ.update(environment)
+    again = Deadline.again
+    Deadline.again = lambda deadline, every_s=0: again(deadline, max(every_s, POLL_S))
     DataDir.__init__.__kwdefaults__["segment_bytes"] = SEGMENT_BYTES
     if without is not None:
         mock.patch(*LAYERS[without]).start()
