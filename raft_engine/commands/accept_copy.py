@@ -43,8 +43,13 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed, ConfigError; WouldLose: the directory is known to be an
-    older copy, or its node runs elsewhere.
+    """Carry out `raft-engine accept-copy` and return its exit code.
+
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
+        ConfigError: The settings cannot be used.
+        WouldLose: The directory is known to be an older copy, or its node runs elsewhere.
     """
     path, cluster, node_id = whose(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
@@ -54,16 +59,16 @@ def run(options: argparse.Namespace) -> int:
         for line in _summary(path, identity, found):
             say(line)
         if found.silent and options.config is None:
-            say("if the nodes speak TLS: name this one with --config node.toml, so that they can be asked")
+            say("if the nodes use TLS, add --config node.toml: its certificates are needed to reach them")
         if found.runs_at:
             raise WouldLose(
                 f"node {node_id} runs at {found.runs_at}, on another directory; nothing was changed",
                 path=str(path),
-                hint="keep that process; to move the node here, stop it and copy its directory again",
+                hint="to move the node here, stop that process and copy its directory again",
             )
         _check(path, identity, found.outdated)
         if found.knows_members and not (found.silent or found.on_copies):
-            say(f"nothing was changed: start node {node_id}; the other voters confirm this copy")
+            say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, found)):
             return not_confirmed(options)
@@ -72,12 +77,16 @@ def run(options: argparse.Namespace) -> int:
             write_note(directory, msgspec.structs.replace(read_note(directory), is_copy=True))
         data_dir.accept_copy()
         note_change(path, node_id, "accept-copy")
-    say(f"node {node_id} participates when it is started")
+    say(f"the copy is accepted: node {node_id} participates after its next start")
     return DONE
 
 
 def _check(path: Path, identity: Identity, outdated: str) -> None:
-    """Raises: WouldLose."""
+    """Refuse the copy if `outdated` gives a reason.
+
+    Raises:
+        WouldLose: A later copy is known.
+    """
     if outdated:
         node_id = identity.node_id
         raise WouldLose(
@@ -90,7 +99,8 @@ def _check(path: Path, identity: Identity, outdated: str) -> None:
 def _tls(options: argparse.Namespace) -> NodeTls:
     """Return how other nodes are asked. Only node.toml names the certificates.
 
-    Raises: ConfigError.
+    Raises:
+        ConfigError: A setting, or a file that it names, cannot be used.
     """
     if options.config is None:
         return NodeTls()
@@ -112,17 +122,17 @@ def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
     """Return a line for each thing that is known."""
     contact = load_contact(path, Files())
     at = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""
-    yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to {found.last}{at}"
+    yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to entry {found.last.index}{at}"
     for node_id, answer in sorted(found.answers.items()):
         also = " on a copied directory, too" if answer.copied else ""
-        yield f"node {node_id} runs{also}, with a log up to {answer.last}"
+        yield f"node {node_id} runs{also}, with a log up to entry {answer.last.index}"
     for node_id in found.silent:
         yield f"node {node_id} does not answer"
     if not found.knows_members:
-        yield "its log names no members, so no other node can confirm it"
+        yield "the log names no members, so no other node can confirm this copy"
     for other in found.beside:
         newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, found.last) else ""
-        yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to {other.last}{newer}"
+        yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to entry {other.last.index}{newer}"
 
 
 def _starts(count: int) -> str:
@@ -131,10 +141,10 @@ def _starts(count: int) -> str:
 
 def _question(node_id: NodeId, found: Evidence) -> str:
     """Return what the acceptance does, and what only the operator can know."""
-    what = f"lets node {node_id} vote without writes that it acknowledged after this copy was taken: they may be lost"
+    what = f"lets node {node_id} vote with this copy\nwrites that the node acknowledged after the copy was taken may be lost"
     later = [other for other in found.on_copies if found.answers[other].last > found.last]
     if later:
-        what += f"\nnode {later[0]} runs on a copy with later entries: accept that one first"
+        what += f"\nnode {later[0]} runs on a copy with later entries: accept that copy first"
     if found.silent:
         gone = f"node{'s' * (len(found.silent) > 1)} {' and '.join(map(str, found.silent))}"
         what += f"\ncontinue only if {gone} will not return, and no later copy of node {node_id} exists"

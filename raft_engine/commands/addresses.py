@@ -13,12 +13,12 @@ from raft_engine.errors import ConfigError
 from raft_engine.transport.connection import split_address
 
 _REASONS: Final[Mapping[int, tuple[str, str]]] = {
-    errno.EADDRINUSE: ("is taken", "this node runs already, or another program listens there: see ss -ltnp"),
+    errno.EADDRINUSE: ("is in use", "this node is already running, or another program listens there: see ss -ltnp"),
     errno.EADDRNOTAVAIL: (
         "is not an address of this machine",
-        "listen on one of its own (ip addr lists them), and put the one that others reach under [advertise]",
+        "listen on a local address (ip addr lists them), and set the public address under [advertise]",
     ),
-    errno.EACCES: ("may not be listened on by this user", "take a port above 1023"),
+    errno.EACCES: ("needs privileges that this user lacks", "choose a port above 1023"),
 }
 
 _ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 (recognised, not listened on)
@@ -58,11 +58,11 @@ def why_not(setting: str, address: str) -> str | None:
             tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as a start does
             tried.bind(place)
     except socket.gaierror as error:
-        return f"{setting} {address}: the name is not known here ({error.strerror}); write it as an IP address"
+        return f"{setting} {address}: the host name cannot be resolved ({error.strerror}); write it as an IP address"
     except UnicodeError as error:
-        return f"{setting} {address}: that cannot be a name ({error}); write it as an IP address"
+        return f"{setting} {address}: the host name is not valid ({error}); write it as an IP address"
     except OSError as error:
-        said, hint = _REASONS.get(error.errno or 0, (f"cannot be listened on ({error.strerror})", "choose another one"))
+        said, hint = _REASONS.get(error.errno or 0, (f"cannot be used ({error.strerror})", "choose another address"))
         return f"{setting} {address} {said}; {hint}"
     return None
 
@@ -78,7 +78,9 @@ def why_other_family(listen: str, advertised: str) -> str | None:
         if split_address(listen)[0] == "0.0.0.0":  # noqa: S104 (recognised, not listened on)
             host, port = split_address(advertised)
             if socket.AF_INET not in {found[0] for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}:
-                return f"{host} has only IPv6 addresses, but the node listens on IPv4; in [listen], write [::] for 0.0.0.0"
+                return (
+                    f"{host} has only IPv6 addresses, but the node listens on IPv4; in [listen], replace 0.0.0.0 with [::]"
+                )
     return None
 
 

@@ -28,7 +28,7 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
     try:
         AuditFile(directory).append(printable_json(msgspec.json.encode(line | known).decode()).encode())
     except OSError as error:
-        say(f"this is missing in {directory / FILE_NAME}: {error.strerror}")
+        say(f"this command could not be recorded in {directory / FILE_NAME}: {error.strerror}")
 
 
 def _user() -> str:

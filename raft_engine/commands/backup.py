@@ -30,7 +30,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "directory", type=written_path, metavar="DIR", help="data directory, or one of its retired-… directories"
     )
-    command.add_argument("file", type=_new_file, metavar="FILE", help="new file")
+    command.add_argument("file", type=_new_file, metavar="FILE", help="the backup file to create")
     command.add_argument(
         "--skip-damaged",
         action="store_true",
@@ -39,21 +39,32 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def _new_file(text: str) -> str:
-    """Raises: argparse.ArgumentTypeError: it is a pipe."""
+    """Return the path of the backup file.
+
+    Raises:
+        argparse.ArgumentTypeError: The path names a pipe.
+    """
     path = file_or_pipe(text)
     if is_pipe(Path(path)):
-        raise argparse.ArgumentTypeError(f"{text} is a pipe; name a new file, as the log is replayed beside it")
+        raise argparse.ArgumentTypeError(
+            f"{text} is a pipe; name a new file, because the command needs its directory for temporary data"
+        )
     return path
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed."""
+    """Carry out `raft-engine backup` and return its exit code.
+
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
+    """
     directory: Path = options.directory
     check_data_directory(directory, "backup")
     check_new_file(directory, options.file)
     place = Path(options.file).absolute().parent
     if not place.is_dir():
-        raise NoSuchDirectory("there is no such directory for the new file", path=str(place))
+        raise NoSuchDirectory("the directory of the backup file does not exist", path=str(place))
     holder = holder_of(directory)
     if holder is not None:
         raise DirectoryLocked(
@@ -69,9 +80,9 @@ def run(options: argparse.Namespace) -> int:
         say(f"warning: damage in {problem['path']}: {problem['message']}")
     keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"
     doubt = f"entries from {saved.committed.index + 1} on may never have been committed"
-    say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
+    say(f"saved {keys}, up to entry {saved.last.index}; {'all are committed' if saved.committed == saved.last else doubt}")
     if saved.may_lack_entries:
-        say(f"warning: the backup is incomplete: because of the damage, any entries after {saved.last} are left out")
+        say(f"warning: the backup is incomplete: because of the damage, any entries after {saved.last.index} are left out")
     say_left_out(saved.left_out)
     file = quote(options.file)
     say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")

@@ -16,7 +16,11 @@ from raft_engine.storage.identity import check_belongs, load_identity
 def check_usable(config: NodeConfig) -> None:
     """Check that a start by this user could lock the directory. No file is left behind.
 
-    May raise WrongDirectory, Damaged, NewerFormat or StorageFailed.
+    Raises:
+        WrongDirectory: The directory belongs to another node or cluster.
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        StorageFailed: The disk failed.
     """
     path = config.data_dir
     try:

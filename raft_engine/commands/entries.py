@@ -19,10 +19,10 @@ def entry_range(text: str) -> tuple[LogIndex, LogIndex]:
     """Return the two ends, both included, of `A..B`, `A..`, `..B` or `A`."""
     match = _RANGE.fullmatch(text)
     if match is None or text == "..":
-        raise argparse.ArgumentTypeError(f"{text!r} is no range of entries such as 1100..1180, 1100.., ..1180 or 1180")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a range of entries such as 1100..1180, 1100.., ..1180 or 1180")
     first, last = (match[3], match[3]) if match[3] else (match[1] or "1", match[2] or str(LAST))
     if int(first) > int(last) or int(last) > LAST:
-        raise argparse.ArgumentTypeError(f"{text!r} names no entry: the first one comes after the last one")
+        raise argparse.ArgumentTypeError(f"{text!r} is an empty range: its start is after its end")
     return LogIndex(int(first)), LogIndex(int(last))
 
 

@@ -123,7 +123,7 @@ def _database(path: Path, point: SnapshotMeta) -> Iterator[Line]:
     received = received_path(path / SNAPSHOT_DIRECTORY, point)
     file = received if received.exists() else newest_file(path / STATE_MACHINE_DIRECTORY)
     if file is None:
-        message = "the snapshot is a point, and there is no key-value store; only its own program can read another state"
+        message = "the data is in the files of an application's state machine, which only that application can read"
         raise StorageError(message, path=str(path / STATE_MACHINE_DIRECTORY))
     with opened_view(file) as view:
         if view.last_applied < point.last_log_id:

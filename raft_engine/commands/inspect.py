@@ -61,8 +61,12 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed; BrokenPipeError: the reader of the report has closed its
-    pipe.
+    """Carry out `raft-engine inspect` and return its exit code.
+
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
+        BrokenPipeError: The reader of the report has closed its pipe.
     """
     directory: Path = options.directory or load(options.config).data_dir
     try:
@@ -74,7 +78,11 @@ def run(options: argparse.Namespace) -> int:
 
 
 def check_data_directory(directory: Path, command: str) -> None:
-    """Raises: NoSuchDirectory, with the `command` for a data directory nearby."""
+    """Check that a path is a data directory.
+
+    Raises:
+        NoSuchDirectory: It is not. The hint repeats `command` for a data directory nearby.
+    """
     if not directory.is_dir():
         raise NoSuchDirectory("there is no such directory", path=str(directory))
     if not is_data_directory(directory):
@@ -163,14 +171,18 @@ def _extent(log: Report) -> str:
 
 
 def check_new_file(directory: Path, target: str | None) -> None:
-    """Raises: WouldLose: the file exists, or is in the data directory that is read."""
+    """Check that a file may be created.
+
+    Raises:
+        WouldLose: The file exists, or is in the data directory that is read.
+    """
     if target is None or target == _STDOUT:
         return
     path = Path(target).resolve()
     if path.is_relative_to(directory.resolve()):
-        raise WouldLose("it would be in the data directory that is read", path=target, hint="name another place")
+        raise WouldLose("the new file must be outside the data directory", path=target, hint="name another place")
     if path.exists():
-        raise WouldLose("there is a file of this name", path=target, hint="move it away, or name another one")
+        raise WouldLose("the file already exists", path=target, hint="move it away, or choose another name")
 
 
 def _export(directory: Path, report: Report, target: str) -> int:
@@ -183,7 +195,7 @@ def _export(directory: Path, report: Report, target: str) -> int:
             os.fsync(stream.fileno())
         say(_exported(exported, target))
     for sentence in exported.missing:
-        say(f"warning: not exported from here on: {sentence}")
+        say(f"warning: the export ends early: {sentence}")
     return DAMAGED if exported.missing else DONE
 
 

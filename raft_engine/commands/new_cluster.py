@@ -61,14 +61,18 @@ _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
     what = command.add_mutually_exclusive_group(required=True)
-    what.add_argument("--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup; -: stdin")
+    what.add_argument(
+        "--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup (- reads standard input)"
+    )
     what.add_argument("--plan", type=written_path, metavar="FILE", help="carry out this plan from raftctl recover plan")
     what.add_argument("--join", metavar="CLUSTER_ID", help="put old data aside, and wait to be added to this cluster")
-    command.add_argument("--state-machine", metavar="MODULE:CLASS", help="as for serve, if the node runs with this option")
+    command.add_argument(
+        "--state-machine", metavar="MODULE:CLASS", help="the class, if the node is served with --state-machine"
+    )
     command.add_argument(
         "--replace",
         action="store_true",
-        help="with --from: stop nodes of the old cluster if they return; default: both clusters may run",
+        help="with --from: stop the old cluster's nodes if they return (by default both clusters may run)",
     )
     command.add_argument(
         "--confirm",
@@ -80,14 +84,20 @@ def add_options(command: argparse.ArgumentParser) -> None:
 def check_usage(options: argparse.Namespace) -> str | None:
     """Return what is wrong with the options, if anything."""
     if options.join is not None and not _CLUSTER_ID.fullmatch(options.join):
-        return "--join needs the 32 hex digits that new-cluster printed on the first node, or raftctl status -o json"
+        return "--join needs the cluster id (32 hex digits), which new-cluster printed on the first node and raftctl status -o json shows"
     if options.replace and options.backup is None:
-        return "--replace goes with --from; a plan always replaces"
+        return "--replace goes with --from only (a plan always replaces the old cluster)"
     return None
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed, ConfigError."""
+    """Carry out `raft-engine new-cluster` and return its exit code.
+
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
+        ConfigError: The settings cannot be used.
+    """
     config: NodeConfig = load(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
@@ -100,7 +110,7 @@ def run(options: argparse.Namespace) -> int:
             _report_done(options, site, found, identity.cluster_id)
             return DONE
         if found.was_interrupted:
-            say(f"completed an interrupted command first; the data before it: {found.retired or 'none'}")
+            say(f"completed an interrupted command first (data that it moved aside: {found.retired or 'none'})")
         if plan is not None:
             check_plan(site, plan, identity)
         members = None
@@ -109,7 +119,7 @@ def run(options: argparse.Namespace) -> int:
             members = members_of(options.join, site.directory, identity, tls)
             _check_id(site, options.join, members)
         old_id = site.node_id if identity is None else identity.node_id
-        what = f"puts all data of node {old_id} aside, its vote too, and makes it part of another cluster"
+        what = f"moves all data of node {old_id} aside, including its vote, and makes the node part of another cluster"
         if identity is not None and identity.has_promised and not said_yes(options, site.cluster, what):
             return not_confirmed(options)
         left_out: list[LeftOut] = []
@@ -168,9 +178,11 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
-    say(f"node {site.node_id} holds what {found.cluster!r} held at {entry_text(found.last_log_id)} ({found.taken_at})")
+    say(
+        f"node {site.node_id} now holds the data of cluster {found.cluster!r} as of {entry_text(found.last_log_id)} ({found.taken_at})"
+    )
     say_left_out(found.left_out)
-    say(f"start it; it leads cluster {begun.cluster_id} alone")
+    say(f"start the node: it will be the only voter of cluster {begun.cluster_id}")
     say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
     return begun.retired
 
@@ -183,15 +195,22 @@ def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity 
     retired = follow_plan(site, kind, plan, identity, report)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
-        say(f"node {site.node_id} holds all that its log held, up to {survivor.last if survivor is not None else '-'}")
-        say(f"start it; it leads cluster {plan.new_cluster_id} alone; then raftctl recover finish")
+        say(
+            f"node {site.node_id} has kept its whole log, up to entry {survivor.last.index if survivor is not None else '-'}"
+        )
+        say(f"start the node: it will be the only voter of cluster {plan.new_cluster_id}")
+        say("then run: raftctl recover finish")
     else:
         say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
     return retired
 
 
 def _check_id(site: Site, cluster_id: str, members: Membership | None) -> None:
-    """Raises: WouldLose: another node of the cluster has this node's id."""
+    """Check that this node's id is free in the cluster that it joins.
+
+    Raises:
+        WouldLose: Another node of the cluster has this id.
+    """
     other = members.nodes.get(site.node_id) if members is not None else None
     if members is None or other is None or other.raft == site.address.raft:
         return
@@ -199,7 +218,7 @@ def _check_id(site: Site, cluster_id: str, members: Membership | None) -> None:
     raise WouldLose(
         f"cluster {cluster_id[:8]} has another node {site.node_id}, at {other.raft}; nothing was changed",
         path=str(site.directory),
-        hint=f"write node_id = {free} into node.toml, which is free there, and repeat the command",
+        hint=f"set node_id = {free} in node.toml (that id is free), and repeat the command",
     )
 
 
@@ -212,7 +231,9 @@ def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
     if members is None:
         say(f"start it; if raftctl nodes lists no node {node_id}: {add}")
         say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id} --blank")
-        say("if at another address: stop this node, write a free node_id into node.toml, and repeat this command")
+        say(
+            "if it lists that id at another address: stop this node, set a free node_id in node.toml, and repeat this command"
+        )
     elif node_id in members.nodes:
         say(f"start it, then: raftctl rejoin-node {node_id} --blank")
     else:

@@ -14,7 +14,8 @@ from raft_engine.common.paths import expand
 def written_path(text: str) -> Path:
     """Return the path that an argument means.
 
-    May raise argparse.ArgumentTypeError.
+    Raises:
+        argparse.ArgumentTypeError: The text is not a valid value.
     """
     if os.path.lexists(text):
         return Path(text)

@@ -50,7 +50,7 @@ def _failed(error: RaftError) -> int:
 
 
 class PrintVersion(argparse.Action):
-    """Prints one line, however long the reason in it."""
+    """Prints the version on one line, which argparse would wrap."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         print(f"raft-engine {__version__} ({describe_build()})")

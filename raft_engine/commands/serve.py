@@ -41,10 +41,12 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--state-machine",
         metavar="MODULE:CLASS",
-        help="run this class for raft_engine.connect, instead of the key-value store; Shared: counters, queues and locks",
+        help="serve this class instead of the key-value store (Shared provides counters, queues and locks)",
     )
     command.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"], help="default: info")
-    command.add_argument("--log-format", default="text", choices=FORMATS, help="json: one object per line; default: text")
+    command.add_argument(
+        "--log-format", default="text", choices=FORMATS, help="json writes one object per line (default: text)"
+    )
     command.add_argument(
         "--stopped",
         action="store_true",
@@ -53,7 +55,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--exit-on-failure",
         action="store_true",
-        help="exit with 10 if the engine fails, so that a service manager restarts it; default: stay up and show why",
+        help="exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up)",
     )
 
 
@@ -145,18 +147,24 @@ def _about_ports(config: NodeConfig) -> list[str]:
     if exposure.is_encrypted:
         peers = f"ok: {raft} admits only nodes with a certificate"
     else:
-        peers = f"{stranger(exposure.raft, raft)} can read and change all data, whatever the tokens are"
+        peers = f"{stranger(exposure.raft, raft)} can read and change all data, even if tokens are configured"
     if not exposure.has_tokens:
         clients = f"{stranger(exposure.management, management)} can read and change all data, and stop or wipe this node"
     elif exposure.is_encrypted:
         clients = f"ok: {management} admits only the clients in the tokens file"
     else:
-        clients = f"{stranger(exposure.management, management)} needs a token; one on the way can read tokens and data"
+        clients = (
+            f"{stranger(exposure.management, management)} needs a token, but tokens and data cross the network unencrypted"
+        )
     return [peers, clients]
 
 
 def load(path: Path) -> NodeConfig:
-    """Return the settings in node.toml. Raises: ConfigError."""
+    """Return the settings in node.toml.
+
+    Raises:
+        ConfigError: A setting, or a file that it names, cannot be used.
+    """
     from raft_engine.node_config import load_node_config
 
     return load_node_config(path)

@@ -25,7 +25,9 @@ SUMMARY: Final = "Change member addresses on a stopped node, when the cluster ha
 def add_options(command: argparse.ArgumentParser) -> None:
     node = command.add_mutually_exclusive_group(required=True)
     node.add_argument("--config", type=written_path, metavar="FILE", help="the node's node.toml")
-    node.add_argument("--directory", type=written_path, metavar="DIR", help="its data directory, if it has no node.toml")
+    node.add_argument(
+        "--directory", type=written_path, metavar="DIR", help="the data directory, if the node has no node.toml"
+    )
     command.add_argument(
         "members",
         nargs="+",

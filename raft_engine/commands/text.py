@@ -95,7 +95,7 @@ def _vote(hard_state: Report | None) -> list[str]:
         return [_row("vote", "-")]
     vote, recovery = hard_state["vote"], hard_state["recovery"]
     given = f"term {vote['term']}" + (f", for node {vote['node_id']}" if vote["node_id"] else "")
-    lines = [_row("vote", given + (", who leads it" if vote["committed"] else ""))]
+    lines = [_row("vote", given + (", the leader of that term" if vote["committed"] else ""))]
     if recovery is not None:
         lines.append(_row("recovering", f"until its log holds {log_id_text(recovery['until'])}: {recovery['reason']}"))
     return lines
@@ -119,13 +119,13 @@ def _log(log: Report | None) -> list[str]:
 def _contact(contact: Report | None) -> list[str]:
     if contact is None:
         return []
-    return [_row("level until", f"{contact['at']}: it held everything that node {contact['leader']} had as leader")]
+    return [_row("last in sync", f"{contact['at']}, with the leader (node {contact['leader']})")]
 
 
 def _segment(segment: Report) -> str:
     used, size = human_bytes(segment["used_bytes"]), human_bytes(segment["size_bytes"])
     text = f"{segment['file']}  {segment['records']} entries, {used} of {size} used"
-    return text if segment["is_whole"] else text + ", damaged after them"
+    return text if segment["is_whole"] else text + ", the rest is damaged"
 
 
 def _snapshots(snapshots: list[Report] | None) -> list[str]:
@@ -135,7 +135,7 @@ def _snapshots(snapshots: list[Report] | None) -> list[str]:
 
 
 def _snapshot(snapshot: Report) -> str:
-    size = "a point: the state machine has the data" if snapshot["is_point"] else human_bytes(snapshot["size_bytes"])
+    size = "a checkpoint (the state machine has the data)" if snapshot["is_point"] else human_bytes(snapshot["size_bytes"])
     text = f"up to {log_id_text(snapshot['last_log_id'])}, {size}"
     return text if snapshot["is_whole"] else text + ", damaged"
 
@@ -166,9 +166,12 @@ def _retired(retired: list[Report]) -> list[str]:
 def _verdict(report: Report) -> list[str]:
     problems = report["problems"]
     if not problems and report["unverified"]:
-        return ["the engine's files are sound; the application's files were not verified, as only it can read them"]
+        return [
+            "the engine's files are intact",
+            "the application's files were not verified: only the application can read them",
+        ]
     if not problems:
-        return ["sound: every checksum was verified"]
+        return ["intact: every checksum was verified"]
     lines = [f"{len(problems)} {'problem' if len(problems) == 1 else 'problems'}:"]
     for problem in problems:
         lines += [

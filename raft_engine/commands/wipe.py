@@ -66,7 +66,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         help="refuse if the node has started again since its boot counter was N",
     )
     add_confirm(command)
-    command.add_argument("--dry-run", action="store_true", help="say what would be done, and do nothing")
+    command.add_argument("--dry-run", action="store_true", help="show what would be done, and change nothing")
 
 
 def add_restore_options(command: argparse.ArgumentParser) -> None:
@@ -111,14 +111,14 @@ def run(options: argparse.Namespace) -> int:
     until: LogId | None = options.recover_until
     if until is None:
         raise WouldLose(
-            "nothing was wiped: without a barrier the cluster may need what this node holds",
+            "nothing was wiped: without a barrier, the cluster could lose entries that only this node holds",
             path=str(path),
             hint=f'with the node stopped, ask the leader: POST /v1/barrier {{"exclude": [{node_id}]}}, then give its log_id '
-            "with --recover-until; raftctl rejoin-node does all of it",
+            "with --recover-until; raftctl rejoin-node does all these steps",
         )
     if options.dry_run:
         return _rehearse(path, cluster, node_id, until, options)
-    if not confirmed(options, cluster, f"retires log, snapshots and state machine of node {node_id}"):
+    if not confirmed(options, cluster, f"moves the log, snapshots and state machine of node {node_id} aside"):
         return not_confirmed(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         _check_boot(data_dir.identity.boot_count, options.expect_boot, path)
@@ -191,7 +191,7 @@ def _check_boot(boot: int, expected: int | None, path: Path) -> None:
         raise ExpectationFailed(
             f"the boot counter is {boot}, not {expected}: the node ran since it was stopped; nothing was wiped",
             path=str(path),
-            hint="a barrier of before does not cover what it acknowledged since: begin again with another one",
+            hint="the barrier does not cover the entries that the node has acknowledged since: start over with a new barrier",
         )
 
 
@@ -219,7 +219,7 @@ def not_confirmed(options: argparse.Namespace) -> int:
     if options.confirm is None and sys.stdin.isatty():
         say("not confirmed; nothing was changed")
         return SAID_NO
-    where = "without a terminal to ask on, " if options.confirm is None else ""
+    where = "without a terminal, " if options.confirm is None else ""
     problem = f"{where}--confirm must be the name of the directory's cluster (raft-engine inspect shows it)"
     say(f"error: nothing was changed: {problem}")
     return USAGE

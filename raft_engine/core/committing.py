@@ -88,7 +88,9 @@ def answer_truncated_writes(state: RaftState, after: int, why: str, out: Outbox)
     """Answer the writes after `after`, whose entries were dropped here. A copy on another node may
     still be committed, so their outcome is unknown.
     """
-    unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, why, state.known_leader, hint="read before you retry")
+    unknown = Refusal(
+        RefusalCode.OUTCOME_UNKNOWN, why, state.known_leader, hint="check whether the write took effect before you retry"
+    )
     for waiting in (state.writes, state.commit_waiters):
         while waiting and waiting[-1][0] > after:
             out.respond(waiting.pop()[1], unknown)
@@ -98,8 +100,8 @@ def answer_covered_writes(state: RaftState, upto: LogId, out: Outbox) -> None:
     """Answer the writes that a snapshot covers. An entry was committed at each of their indexes,
     but possibly another one, so their outcome is unknown.
     """
-    detail = f"a snapshot up to entry {upto.index} covers the entry; whether it was this one is not known"
-    unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read before you retry")
+    detail = f"a snapshot up to entry {upto.index} replaced the log, so the outcome of the write is unknown"
+    unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="check whether the write took effect before you retry")
     for waiting in (state.writes, state.commit_waiters):
         while waiting and waiting[0][0] <= upto.index:
             out.respond(waiting.popleft()[1], unknown)
@@ -114,6 +116,10 @@ def answer_unfinished(state: RaftState, why: str, out: Outbox) -> None:
         tickets += [change.ticket for change in state.leader.changes]
     state.writes.clear()
     state.commit_waiters.clear()
-    unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{why}; it may yet be committed", hint="read before you retry")
+    unknown = Refusal(
+        RefusalCode.OUTCOME_UNKNOWN,
+        f"{why}; it may yet be committed",
+        hint="check whether the write took effect before you retry",
+    )
     for ticket in tickets:
         out.respond(ticket, unknown)

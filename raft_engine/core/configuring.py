@@ -52,7 +52,7 @@ def take_back(state: RaftState, after: int, out: Outbox) -> None:
     if len(kept) < len(state.memberships):
         state.memberships = kept or [StoredMembership()]
         set_peers(state, out)
-        out.report("membership_taken_back", f"{state.effective.log_id} {state.membership} is in force again")
+        out.report("membership_taken_back", f"{state.effective.log_id} {state.membership} is in effect again")
 
 
 def forget_superseded(state: RaftState, out: Outbox) -> None:

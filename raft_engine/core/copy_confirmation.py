@@ -99,16 +99,16 @@ def judge(
         return Verdict(outdated=f"the cluster has another incarnation of node {me.node_id}")
     silent = sorted(peer.node_id for peer in asked - answers.keys())
     if silent:
-        return Verdict(waits_for=f"an answer of {_nodes(silent)}")
+        return Verdict(waits_for=f"an answer from {_nodes(silent)}")
     followed = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
     counted = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed}
     unsure = [peer.node_id for peer, answer in sorted(counted.items()) if answer.copied not in _trusted(was_running)]
     if unsure:
-        return Verdict(waits_for=f"{_nodes(unsure)}, on a copy of its directory as well")
+        return Verdict(waits_for=f"{_nodes(unsure)} (also on a copied directory)")
     unaware = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
     if unaware:
         # They may still count an earlier process of this node, and its answers.
-        return Verdict(waits_for=f"{_nodes(unaware)} to find it at its address")
+        return Verdict(waits_for=f"{_nodes(unaware)} to connect to it at its address")
     unheard = sorted(followed - {peer.node_id for peer in counted})
     if unheard:
         return Verdict(waits_for=f"{_nodes(unheard)}, which the others follow, to stop leading")

@@ -138,7 +138,7 @@ class SnapshotSendFailed(msgspec.Struct, frozen=True):
 
 
 class DamageChanged(msgspec.Struct, frozen=True):
-    """The state machine is known to be damaged, or is sound again if `damage` is None."""
+    """The state machine is known to be damaged, or is intact again if `damage` is None."""
 
     damage: Damage | None
 

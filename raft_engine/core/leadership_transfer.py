@@ -2,7 +2,7 @@
 
 Rules:
 1. The target must be another voter, remain one, be reachable and not fenced, and be close enough to
-   catch up within an election timeout. If no operator names it, `succession` chooses it.
+   catch up within an election timeout. If no operator names a target, `succession` chooses one.
 2. While the target catches up and campaigns, writes are held, not refused, and no read is served by
    lease.
 3. The target campaigns only when it holds every entry of the leader.

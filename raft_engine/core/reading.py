@@ -115,7 +115,7 @@ def _not_leader(state: RaftState, leader: NodeId) -> Refusal:
     """Return the refusal of a read whose leader reported another leader."""
     if leader == state.me.node_id:
         return state.refuse_not_leader()
-    detail = f"node {state.me.node_id} does not lead, nor does node {state.known_leader}; node {leader} does"
+    detail = f"node {state.me.node_id} is not the leader: node {leader} has taken over from node {state.known_leader}"
     return Refusal(RefusalCode.NOT_LEADER, detail, leader)
 
 

@@ -1,9 +1,9 @@
 """The permission for one node to return with less than it acknowledged.
 
 Rules:
-1. Only the leader gives it and keeps it in memory. It ends with its use, its time limit or the
-   leadership. It covers the loss of entries that the node had acknowledged when it was given, so
-   give it after the node has stopped: a later acknowledgement ends it.
+1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is used,
+   when it expires, or when the leader changes. It covers only the entries that the node had
+   acknowledged by then, and a later acknowledgement ends it. So give it after the node has stopped.
 2. It discards the acknowledgements of the node so far and begins a new session. The commit index
    stays.
 3. It may be given before or after the loss is detected: a fenced node is re-admitted at once.
@@ -30,7 +30,7 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         out.respond(event.ticket, state.refuse_not_leader())
         return
     if event.to == me:
-        detail = f"node {me} leads: it has nothing to revert to"
+        detail = f"node {me} is the leader, and only a follower can be allowed to revert"
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership first"))
         return
     targets = [progress for progress in leader.progress.values() if progress.peer.node_id == event.to]

@@ -146,7 +146,7 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     for waiter in [waiter for waiter in state.snapshot_waiters if now >= waiter.deadline]:
         state.snapshot_waiters.remove(waiter)
         effective: dict[str, object] = {"upto": waiter.need}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, f"a snapshot up to {waiter.need} is being built", effective))
+        out.respond(waiter.ticket, TriggerOutcome(True, False, f"a snapshot up to {waiter.need} is in progress", effective))
 
 
 def _outcome(state: RaftState, *, changed: bool) -> TriggerOutcome:

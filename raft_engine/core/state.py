@@ -178,7 +178,7 @@ class RaftState:
     damage: Damage | None = None
     """What is wrong with the state machine. The rules are in `damage`."""
     fitness: int = 0
-    """The `Fitness` that follows from `damage` and `flags`. It is stored because every answer has it."""
+    """The `Fitness` that follows from `damage` and `flags`. It is stored because every reply to the leader contains it."""
     leader: LeaderState | None = None
     candidate: CandidateState | None = None
     known_leader: NodeId | None = None

@@ -113,4 +113,4 @@ def expire_election(state: RaftState, now: Millis, out: Outbox) -> None:
     if waiter is not None and now >= waiter.deadline:
         state.elect_waiter = None
         effective: dict[str, object] = {"term": state.candidate.term if state.candidate is not None else state.term}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, "the election is under way", effective))
+        out.respond(waiter.ticket, TriggerOutcome(True, False, "the election is in progress", effective))

@@ -39,7 +39,11 @@ _ROWS_PER_INSERT: Final = 200
 def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
     """Build a database from a snapshot. The file is durable, but not yet renamed.
 
-    May raise Damaged, NewerFormat, StorageFailed or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        StorageFailed: The disk failed.
+        OSError: A system call failed.
     """
     descriptor = files.open(path, create=True)
     try:

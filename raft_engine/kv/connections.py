@@ -116,7 +116,9 @@ def require_checksums(connection: apsw.Connection, path: Path) -> None:
         message = f"the database has page checksums, which this installation of APSW cannot verify ({path})"
         raise StorageFailed(message, hint=WHEEL_HINT)
     if str(connection.pragma("checksum_verification")) != "1":
-        raise Damaged("its header is altered: it does not announce the page checksums", path=str(path), hint=REBUILD_HINT)
+        raise Damaged(
+            "the database's header is altered: the flag for page checksums is missing", path=str(path), hint=REBUILD_HINT
+        )
 
 
 def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:

@@ -38,7 +38,7 @@ from raft_engine.storage.files import Files
 
 CONVERTING_NAME: Final = "converting.db"
 WAITING_LAYERS_MAX: Final = 16
-"""The conversion is given up if it is this far behind the writes, as each layer takes memory."""
+"""The conversion is cancelled if it is this far behind the writes, as each layer takes memory."""
 RETRY_S: Final = 60.0
 _decode_block = msgspec.msgpack.Decoder(KeyBlock).decode
 
@@ -49,7 +49,7 @@ class Converter:
     """Begins, completes and repeats the conversion of a store. The writing thread calls its methods.
 
     Attributes:
-        obstacle: Why the last attempt was given up or not begun. It is empty while one is running.
+        obstacle: Why the last attempt was cancelled or not started. It is empty while one is running.
     """
 
     def __init__(self, files: Files, damage: KnownDamage) -> None:
@@ -84,13 +84,13 @@ class Converter:
             if isinstance(error, Damaged):
                 self._damage.record_error(error)
             if not self.obstacle:
-                logger.warning("the conversion of the database waits: %s", error)
+                logger.warning("the conversion of the database is postponed: %s", error)
             self.obstacle = str(error)
             self.cancel()
         return None
 
     def cancel(self) -> None:
-        """Give up the running attempt, if there is one, and remove its file."""
+        """Cancel the running attempt, if there is one, and remove its file."""
         attempt, self._attempt = self._attempt, None
         if attempt is not None:
             attempt.close()
@@ -135,7 +135,7 @@ class _Attempt:
         if changes and self._is_following:
             self._waiting.append(changes)
         if len(self._waiting) > WAITING_LAYERS_MAX:
-            raise SnapshotDeferred("it does not keep up with the writes")
+            raise SnapshotDeferred("the conversion cannot keep up with the writes")
 
     def finish(self) -> None:
         """Make the new file a durable copy of `source` as it is now, once `copied` is done.
@@ -150,7 +150,7 @@ class _Attempt:
             self._catch_up()
             if (builder.key_count, builder.data_bytes) != (meta.key_count, meta.data_bytes):
                 found = f"{builder.key_count} of {meta.key_count} keys, with {builder.data_bytes} of {meta.data_bytes} bytes"
-                raise Damaged(f"it has {found}", path=str(self.source.path), hint=REBUILD_HINT)
+                raise Damaged(f"the database has {found}", path=str(self.source.path), hint=REBUILD_HINT)
             builder.window_from = meta.window_from
             with closing(self.source.pinned()) as pinned:
                 remembered = pinned.remembered()

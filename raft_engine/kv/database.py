@@ -182,7 +182,9 @@ class Database:
             deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
             raise Damaged(
-                "the write-ahead log has lost commits that the file has in part", path=str(self.path), hint=REBUILD_HINT
+                "the write-ahead log has lost commits that are partly in the database file",
+                path=str(self.path),
+                hint=REBUILD_HINT,
             )
 
     def close(self) -> None:
@@ -275,7 +277,7 @@ class Database:
     def sync(self) -> int:
         """Make every commit durable, and return the size of the file.
 
-        A checkpoint alone is not enough: beside a view it may do nothing.
+        A checkpoint alone is not enough: while a view is open, it may do nothing.
 
         Raises:
             StorageFailed, Damaged: The commits may be lost.
@@ -334,7 +336,11 @@ class Database:
                 checked_item(row[0], row[1], row[2], row[3], self.path)
 
     def file_size(self) -> int:
-        """Return the size of the file without its write-ahead log, or 0 if it is closed. May raise OSError."""
+        """Return the size of the file without its write-ahead log, or 0 if it is closed.
+
+        Raises:
+            OSError: A system call failed.
+        """
         with self._reading_file:
             return self._files.size(self._descriptor) if self._descriptor >= 0 else 0
 
@@ -344,7 +350,12 @@ class Database:
         return int((pragma("page_count") - pragma("freelist_count")) * pragma("page_size"))
 
     def read_file(self, offset: int, count: int) -> bytes:
-        """Return bytes of the file. May raise OSError, or StorageError if it is closed."""
+        """Return bytes of the file.
+
+        Raises:
+            OSError: The read failed.
+            StorageError: The database is closed.
+        """
         with self._reading_file:
             if self._descriptor < 0:
                 raise StorageError("the database is closed", path=str(self.path))
@@ -497,7 +508,7 @@ class Pinned:
             if str(apsw.SQLITE_IOERR_DATA) in finding:
                 raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_DATA), "checking the state machine", self._path)
             if finding != "ok":
-                message = f"its structure is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
+                message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
                 raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
 
     def blocks(self) -> Iterator[Block]:
@@ -509,7 +520,7 @@ class Pinned:
         with self._reading("reading the state machine"):
             self._verify_frames()
         if count != self.meta.key_count:
-            raise Damaged(f"it has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
+            raise Damaged(f"the database has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
 
     def remembered(self) -> Iterator[Remembered]:
         """Yield the stored results in order."""
@@ -548,7 +559,7 @@ class Pinned:
                     yield
             finally:
                 if self._why_closed:
-                    raise SnapshotDeferred(f"the view of the key-value store was given up: {self._why_closed}")
+                    raise SnapshotDeferred(f"reading the key-value store was cancelled: {self._why_closed}")
 
 
 @contextmanager
@@ -562,7 +573,11 @@ def _translating(doing: str, path: Path) -> Iterator[None]:
 def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
     """Yield the verified keys from `start` up to, but not including, `end`, in order.
 
-    The connection must be in a transaction. May raise Damaged or StorageFailed.
+    The connection must be in a transaction.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+        StorageFailed: The disk failed.
     """
     try:
         while (block := read_block(connection, start, end)) is not None:
@@ -576,7 +591,12 @@ def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end
 
 
 def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
-    """Yield the rows of `read_blocks` one by one. May raise Damaged or one of `ERRORS`."""
+    """Yield the rows of `read_blocks` one by one.
+
+    Raises:
+        Damaged: A row is altered or out of order.
+        apsw.Error, UnicodeDecodeError: SQLite cannot read the database.
+    """
     cursor = connection.cursor()
     try:
         rows: Iterator[Any] = (
@@ -591,7 +611,7 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
             if not is_intact:
                 checked_item(key, value, revision, crc, path)
             if key < start or key == previous:
-                raise Damaged("its keys are not in order", path=str(path), hint=REBUILD_HINT)
+                raise Damaged("the keys of the database are not in order", path=str(path), hint=REBUILD_HINT)
             start = previous = key
             yield key, value, revision
     finally:
@@ -696,7 +716,7 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
         raise Damaged("the row with the applied log id is altered", path=str(path), hint=REBUILD_HINT)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
     if version > FORMAT:
-        raise NewerFormat(f"it has format {version}; this program reads up to {FORMAT}", path=str(path))
+        raise NewerFormat(f"the database has format {version}; this program reads up to {FORMAT}", path=str(path))
     if version != UNCHECKED_FORMAT and verify:
         require_checksums(connection, path)
     applied = LogId(Term(term), NodeId(node_id), LogIndex(index))
@@ -722,7 +742,7 @@ def write_meta(connection: apsw.Connection, meta: Meta) -> None:
 def require_cluster(meta: Meta, cluster_id: str, path: Path) -> None:
     """Raise Damaged if the database and the node both know their cluster, and differ."""
     if cluster_id and meta.cluster_id not in {"", cluster_id}:
-        message = f"it holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
+        message = f"the database holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
         raise Damaged(message, path=str(path), hint=REBUILD_HINT)
 
 
@@ -738,7 +758,11 @@ def _fields_crc(fields: Sequence[int]) -> int:
 
 
 def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) -> Item:
-    """Return the item of a row. May raise Damaged."""
+    """Return the item of a row.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+    """
     try:
         if crc == item_crc(key, value, revision):
             return value, revision
@@ -760,7 +784,11 @@ def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
 
 
 def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -> Numbered:
-    """Return the result in a row. May raise Damaged."""
+    """Return the result in a row.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+    """
     number, key, fingerprint, result, crc = row
     try:
         if crc == item_crc(key + fingerprint, result, number):

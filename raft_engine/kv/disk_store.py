@@ -1,15 +1,24 @@
 """The key-value store on disk, for data larger than memory and for starts that replay few entries.
 
-`apply` changes a layer, a dictionary of changes that are not in the database yet. A thread writes
-layers into the database, each in one transaction together with its last log id. So `apply` only
-takes the time of dictionary operations, and many entries share one transaction. After a crash,
-changes that were not written are applied again from the log: only entries that are durable there
-are applied, so nothing is lost. The size of waiting layers is limited. When the thread falls
-behind, each `apply` waits for as long as writing the previous batch takes, which slows callers down
-evenly; at the limit it waits until a layer is written.
+The problem: `apply` runs on the event loop, and every client waits for it. The data, however, must
+reach a file, together with the id of the last entry that it contains.
+
+The simple answer is one SQLite transaction for each batch of entries. It fails because the event loop
+would wait for the disk and delay its heartbeats, and because every small batch would rewrite several
+pages. Moving that transaction into a thread still makes each client wait for a second write, although
+its entry is already durable in the log.
+
+So `apply` only changes a layer: a dictionary of changes that are not in the database yet. A thread
+writes the layers into the database, each in one transaction together with its last log id, so many
+entries share one transaction. After a crash, the changes that were not written are applied again
+from the log. Only entries that are durable in the log are applied, so nothing is lost.
+
+The size of the waiting layers is limited. When the thread falls behind, each `apply` waits for as
+long as the previous batch takes to write, which slows callers down evenly. At the limit, `apply`
+waits until a layer is written.
 
 Reads search the layers, newest first, then the cache, then the database. A layer is removed from
-the list after its commit, so a read that does not find it there finds its content in the database.
+the list after its commit, so a read finds each change either in a layer or in the database.
 A snapshot or digest ends the current layer; the thread opens a view of the database right after
 committing that layer, and then continues.
 
@@ -168,7 +177,10 @@ class DiskStore(KeyValueStore, SendsFile):
                 another cluster is refused.
             converts: Whether a database of format 1 is converted in the background.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        Raises:
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         super().__init__()
         self._directory = directory
@@ -328,8 +340,11 @@ class DiskStore(KeyValueStore, SendsFile):
             raise storage_failed(error, "removing the replaced state machine", self._directory) from error
 
     def flush(self) -> None:
-        """Return when everything applied so far is in the database. May raise StorageFailed or
-        Damaged.
+        """Return when everything applied so far is in the database.
+
+        Raises:
+            StorageFailed: The disk failed.
+            Damaged: The stored data is corrupt.
         """
         with self._gate:
             self._flush()
@@ -427,14 +442,16 @@ class DiskStore(KeyValueStore, SendsFile):
         if new_format() != FORMAT:
             found.append(Alarm("state_unchecked", f"{unchecked}: APSW lacks SQLite's checksum VFS", WHEEL_HINT, node_id))
         elif self._converter is not None and self._converter.obstacle and not self.verifies_absence:
-            hint = "the conversion is repeated without a command; if it lacks space, free some on the disk of this node"
+            hint = "if the disk of this node is nearly full, free some space (the conversion is retried automatically)"
             found.append(
-                Alarm("state_unchecked", f"{unchecked}: its conversion waits: {self._converter.obstacle}", hint, node_id)
+                Alarm(
+                    "state_unchecked", f"{unchecked}: its conversion is postponed: {self._converter.obstacle}", hint, node_id
+                )
             )
         held_bytes, held_s = wal.held.size, time.monotonic() - wal.held_since
         if held_bytes > ALARM_BYTES and held_s > (ALARM_BESIDE_VIEWS_S if self.view_count else ALARM_AFTER_S):
-            detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB, as a reader has held it for {held_s:.0f} s"
-            hint = "end the backup or transfer that reads this node, or the process that has its database open, such as raft-engine inspect"
+            detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
+            hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
             found.append(Alarm("wal_held", detail, hint, node_id))
         return tuple(found)
 
@@ -622,7 +639,7 @@ class DiskStore(KeyValueStore, SendsFile):
         if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
             why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"
             for view in self._open_views():
-                logger.warning("a backup, digest or transfer is given up: %s", why)
+                logger.warning("a backup, digest or transfer is cancelled: %s", why)
                 view.revoke(why)
             database.shrink()
         elif self._held and self._holds_too_much(database):

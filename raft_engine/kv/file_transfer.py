@@ -92,7 +92,7 @@ class HeldDatabase:
                     return self._files.pread(self._copy, count, offset)
                 data = self._database.read_file(offset, count)
                 if not self._view.is_open:  # checked afterwards, as another thread may revoke it
-                    raise StorageError("the database is not held any more", path=str(self._database.path))
+                    raise StorageError("the transfer of the database was cancelled", path=str(self._database.path))
             except OSError as error:
                 raise StorageError(
                     f"the database cannot be read: {error.strerror}", path=str(self._database.path)
@@ -126,7 +126,7 @@ class HeldDatabase:
         try:
             self._use_copy(self._copy_bytes)
         except SnapshotDeferred as error:
-            logger.warning("a slow transfer of the database goes on without a copy: %s", error)
+            logger.warning("a slow transfer of the database continues without a copy: %s", error)
         except RaftError as error:
             if self._view.is_open:
                 logger.warning("a slow transfer of the database is abandoned: %s", error)
@@ -175,13 +175,18 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
     Args:
         cluster_id: The cluster that the file must belong to, if that is known.
 
-    May raise Damaged, NewerFormat or StorageFailed.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        StorageFailed: The disk failed.
     """
     with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
         if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
-            raise Damaged("it has other tables than a key-value store", path=str(path))
+            raise Damaged("the database has other tables than a key-value store", path=str(path))
         if pinned.last_applied != last_log_id:
-            raise Damaged(f"it holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path))
+            raise Damaged(
+                f"the database holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path)
+            )
         require_cluster(pinned.meta, cluster_id, path)
         pinned.check_structure()
         steps = digest_steps(pinned)

@@ -1,5 +1,5 @@
 """Inspect the state machine's directory of a node, and the commands in its log. Writes nothing, and
-works beside a running node.
+works while the node runs.
 
 Source: as `storage/inspect/report.py`, which inspects the rest of the data directory.
 """
@@ -83,8 +83,11 @@ def _operation(operation: WireOperation) -> Report:
 
 @contextmanager
 def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
-    """Yield a view of a database, without changing any file. May raise StorageError, StorageFailed
-    or OSError. `verify` is that of `Pinned`.
+    """Yield a view of a database, without changing any file. `verify` is that of `Pinned`.
+
+    Raises:
+        StorageError: The database is damaged, or a later version wrote it.
+        StorageFailed, OSError: The disk failed.
     """
     with _readable(path) as uri, closing(Pinned(path, uri, verify=verify)) as view:
         yield view

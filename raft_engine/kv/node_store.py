@@ -13,8 +13,8 @@ def open_node_store(data_dir: DataDir) -> DiskStore:
     """Return the node's store, which belongs to its cluster and converts an earlier format.
 
     Raises:
-        Damaged: The database is damaged, or it is missing and nothing else has its data. No empty one
-            is created then, as it would be in the way of the one that is put back.
+        Damaged: The database is damaged, or it is missing and nothing else has its data. No empty
+            database is created then, because an operator may put the missing file back.
         NewerFormat: A later version wrote it.
         StorageFailed: The disk failed.
     """

@@ -28,7 +28,7 @@ def encode_plain_put(key: bytes, value: bytes) -> bytes:
 
 def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: dict[bytes, Item | None]) -> Command | None:
     """Continue `results` with the next entries while they have only plain puts, and add these to
-    `puts`. Return the command of the entry after them, if there is one and it has one.
+    `puts`. Return the command of the entry after them, if that entry exists and holds a command.
     """
     for position in range(len(results), len(entries)):
         entry = entries[position]

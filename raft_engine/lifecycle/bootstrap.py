@@ -1,4 +1,4 @@
-"""Forms a cluster from its first members: all of them prepare, then all start.
+"""Forms a cluster from its initial members: all of them prepare, then all start.
 
     asked      each member reports its identity (a random incarnation) and whether it is blank
     prepared   each stores the cluster id and the first configuration, durably
@@ -39,13 +39,17 @@ from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddre
 CLUSTER_ID_BYTES = 16
 ELSEWHERE_HINT = Hint(
     "correct data_dir, the link or the mount, and restart the node",
-    "if that is another cluster, give this one a name of its own (cluster)",
+    "if that data belongs to another cluster, give the new cluster a different name in node.toml",
     "for a new and empty cluster, move the old directory away",
 )
 ABORT_HINT = Hint(run("discard that preparation first", "raftctl init --abort"))
 
 Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
-"""Sends a request to the node at this raft address. Raises: TransportError."""
+"""Sends a request to the node at this raft address.
+
+Raises:
+    TransportError: The address cannot be used or reached.
+"""
 
 
 # -- answering requests ----------------------------------------------------------------------------
@@ -153,7 +157,7 @@ async def initialise(
     ask: Ask,
     data_elsewhere: Callable[[], str] = lambda: "",
 ) -> None:
-    """Form a cluster with these first members, or complete an attempt with the same ones.
+    """Form a cluster with these initial members, or complete an attempt with the same ones.
 
     Args:
         data_elsewhere: describes where data of this node is, if it has some outside its empty
@@ -245,7 +249,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
 def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
     """Return cluster id and first configuration: new ones, or those of an unfinished attempt.
 
-    May raise InitializeError.
+    Raises:
+        InitializeError: A node is unreachable, or refuses the request.
     """
     begun = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
     if not begun:
@@ -259,9 +264,7 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
         return first.cluster_id, first.membership
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
-    raise InitializeError(
-        "prepared_for_another", f"{names(sorted(begun))} prepared for another first configuration", ABORT_HINT
-    )
+    raise InitializeError("prepared_for_another", f"{names(sorted(begun))} prepared for other initial members", ABORT_HINT)
 
 
 def _is_of(

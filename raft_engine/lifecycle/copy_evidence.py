@@ -66,7 +66,11 @@ class Evidence(msgspec.Struct, frozen=True):
 async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     """Ask every voter that the directory or an answering node names, once.
 
-    May raise Damaged, NewerFormat, StorageFailed or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        StorageFailed: The disk failed.
+        OSError: A system call failed.
     """
     newest, last = await asyncio.to_thread(_end_of_log, path, identity)
     moved = await asyncio.to_thread(read_moved, path, Files())

@@ -1,4 +1,4 @@
-"""Forms the cluster that the settings of its first members name, as soon as they answer each other,
+"""Forms the cluster that the settings of its initial members name, as soon as they answer each other,
 or finds that it has started without this node.
 """
 
@@ -87,7 +87,7 @@ class FirstMembers:
             problem = await self._try(members)
             if problem is not None and str(problem) != logged:
                 logged = str(problem)
-                logger.info("waiting for the other first members: %s", problem)
+                logger.info("waiting for the other initial members: %s", problem)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LATER_S if self.alarm is not None else RETRY_S):
                     await self.start_requested.wait()

@@ -1,7 +1,7 @@
 """Asks a running cluster for its members, on behalf of a stopped node that is to join it, or to
 begin another one.
 
-The node looks where its old cluster was: a cluster that was made from a survivor has kept that
+The node checks where its old cluster was: a cluster that was made from a survivor has kept that
 node's address.
 """
 
@@ -70,7 +70,7 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
             raise WouldLose(
                 f"a node of the old cluster may be running, but cannot be asked ({reply}); nothing was changed",
                 path=str(site.directory),
-                hint="stop all other nodes first, and any proxy at their raft addresses; or correct the TLS settings of this one",
+                hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
             )
         known = reply.recollection
         if (

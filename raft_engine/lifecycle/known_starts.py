@@ -1,4 +1,4 @@
-"""Stores the starts that this node knows of its peers, beside the running engine."""
+"""Stores the starts that this node knows of its peers, in the background."""
 
 from __future__ import annotations
 
@@ -60,5 +60,5 @@ class KnownStarts:
             try:
                 await asyncio.to_thread(self._data_dir.keep_known_boots, *now)
             except RaftError as error:
-                logger.warning("the known starts of peers could not be stored: %s", error)
+                logger.warning("the boot ids of the peers could not be stored: %s", error)
                 return

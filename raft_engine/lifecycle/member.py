@@ -194,7 +194,10 @@ class Member:
     async def stay_stopped(self) -> None:
         """Read the metrics of a member from its hard state, instead of starting its engine.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        Raises:
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         stored = await asyncio.to_thread(self.data_dir.stored_hard_state)
         self.last_metrics = RaftMetrics(
@@ -486,7 +489,11 @@ class Member:
     # -- bootstrap ---------------------------------------------------------------------------------
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Form the cluster with these first members. May raise InitializeError."""
+        """Form the cluster with these initial members.
+
+        Raises:
+            InitializeError: A node is unreachable, or refuses the request.
+        """
         members = {node_id: self._tls.secured(address) for node_id, address in members.items()}
         await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self._first.data_elsewhere)
         await self._restarted()
@@ -500,8 +507,10 @@ class Member:
         await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
 
     async def identify(self, node_id: NodeId, address: str) -> PeerId:
-        """Return the peer that answers at this raft address, with its incarnation. May raise
-        InitializeError.
+        """Return the peer that answers at this raft address, with its incarnation.
+
+        Raises:
+            InitializeError: A node is unreachable, or refuses the request.
         """
         return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
 

@@ -22,7 +22,8 @@ RETRY_S = 1.0
 async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
     """Return when the newest configuration has all new addresses, and is committed.
 
-    May raise Fatal.
+    Raises:
+        Fatal: The engine must stop.
     """
     while True:
         version, seen = raft.version, raft.metrics()

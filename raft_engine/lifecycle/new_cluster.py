@@ -76,7 +76,10 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
     Args:
         joins: the id of a cluster that the node is to join, which may need another node id than its
             old cluster.
-    Raises: StorageError, StorageFailed.
+
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
     """
     path = site.directory
     try:
@@ -98,8 +101,10 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
 
 @contextmanager
 def opened(backup: Path) -> Iterator[Callable[[int], bytes]]:
-    """Yield a function that reads the file of a backup. Raises: NoSuchDirectory: it cannot be
-    opened.
+    """Yield a function that reads the file of a backup.
+
+    Raises:
+        NoSuchDirectory: The file cannot be opened.
     """
     try:
         stream = backup.open("rb")
@@ -130,8 +135,11 @@ def begin_with_backup(
         replaces: nodes of the old cluster that start again must stop.
         cluster_id: "": a random one.
         check: called before anything is changed; it may raise.
-    Raises: Damaged, NewerFormat: the backup cannot be used. WouldLose: it has another kind of
-    state. Nothing was changed.
+
+    Raises:
+        Damaged: The backup is corrupt or incomplete.
+        NewerFormat: A later version wrote the backup.
+        WouldLose: The backup has another kind of state. Nothing was changed.
     """
     reader = BackupReader(read, name)
     found = reader.description
@@ -180,7 +188,11 @@ def _last_entry(path: Path) -> LogId:
 
 
 def load_plan(path: Path) -> RecoveryPlan:
-    """Return the plan in a file. Raises: ConfigError."""
+    """Return the plan in a file.
+
+    Raises:
+        ConfigError: A setting, or a file that it names, cannot be used.
+    """
     try:
         with path.open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))
@@ -205,8 +217,9 @@ def has_joined(cluster_id: str, identity: Identity | None) -> bool:
 def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> None:
     """Compare a plan with the node's directory.
 
-    Raises: ExpectationFailed: this is another node, or it has changed since its report. WouldLose:
-    the plan gives the node up, but its data exist.
+    Raises:
+        ExpectationFailed: This is another node, or it has changed since its report.
+        WouldLose: The plan treats the node as lost, but its data exists.
     """
     path = str(site.directory)
     again = "plan again, with a new report of this node: raft-engine inspect DIR -o json, then raftctl recover plan"
@@ -216,7 +229,7 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
     if survivor is None:
         if identity is not None and identity.has_promised:
             raise WouldLose(
-                f"the plan gives node {site.node_id} up, but its data is here: it may hold writes that the others lack",
+                f"the plan treats node {site.node_id} as lost, but its data is here and may hold writes that the other nodes lack",
                 path=path,
                 hint=again,
             )
@@ -225,7 +238,7 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
         raise ExpectationFailed("this is not the directory that was reported; nothing was changed", path=path, hint=again)
     if identity.boot_count != survivor.boot_count:
         raise ExpectationFailed(
-            f"the node was started since it was reported (boot {identity.boot_count}, not {survivor.boot_count}): it may have gone on; "
+            f"the node was started since it was reported (boot {identity.boot_count}, not {survivor.boot_count}): its data may have changed; "
             "nothing was changed",
             path=path,
             hint=f"stop it, then {again}",

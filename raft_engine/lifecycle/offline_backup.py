@@ -58,7 +58,9 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
     Args:
         skip_damaged: Whether to save the intact keys of a damaged database that has no other copy.
 
-    Raises: StorageError: it has no keys, or the beginning is missing; StorageFailed, OSError.
+    Raises:
+        StorageError: The directory has no keys, or the beginning of its log is missing.
+        StorageFailed, OSError: The disk failed.
     """
     files = Files()
     identity = _identity_of(directory, files)
@@ -70,7 +72,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             keys = view.key_count
             if not keys:
                 hint = "the data of an embedding program can only be read by that program"
-                raise StorageError("there are no keys in it; nothing was saved", path=str(directory), hint=hint)
+                raise StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
             membership = _membership(directory, identity, files)
             description = BackupDescription(
                 cluster=identity.cluster,
@@ -103,7 +105,8 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
 def _identity_of(directory: Path, files: Files) -> Identity:
     """Return the identity. Data that a wipe retired has none, and is in the node's directory.
 
-    Raises: StorageError: there is none.
+    Raises:
+        StorageError: There is no identity.
     """
     found = load_identity(directory, files) or load_identity(directory.resolve().parent, files)
     if found is None:

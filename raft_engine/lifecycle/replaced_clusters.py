@@ -43,7 +43,7 @@ class ReplacedClusters:
         rivals = self.succession.rivals
         if not rivals:
             return ()
-        hint = "decide which writes count, and stop all nodes of the other cluster"
+        hint = "decide which cluster's writes to keep, and stop all nodes of the other cluster"
         return (Alarm("two_clusters", rivals[min(rivals)], hint, self._data_dir.identity.node_id),)
 
     def store(self) -> None:

@@ -37,7 +37,9 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
 
-SKIP_DAMAGED_HINT: Final = "to go on with the intact keys, add --skip-damaged to raft-engine backup or raftctl recover plan"
+SKIP_DAMAGED_HINT: Final = (
+    "to continue with the intact keys, add --skip-damaged to raft-engine backup or raftctl recover plan"
+)
 _APPLIED_AT_ONCE: Final = 1000
 
 

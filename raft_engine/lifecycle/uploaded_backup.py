@@ -59,8 +59,10 @@ class UploadedBackup:
     async def take(self, part: Part) -> Received:
         """Store a part. After the last one, begin the new cluster.
 
-        Raises: NotAllowed: the node has data. StorageError: the backup cannot be used, and nothing
-        was changed. StorageFailed.
+        Raises:
+            NotAllowed: The node has data.
+            StorageError: The backup cannot be used, and nothing was changed.
+            StorageFailed: The disk failed.
         """
         async with self._lock:
             identity = self._member.identity

@@ -182,7 +182,7 @@ class ApplyWorker:
 
     def _check_running(self) -> None:
         if self._is_abandoned:
-            raise Stopped("the engine has ended; the snapshot was abandoned")
+            raise Stopped("the snapshot was cancelled because the engine has stopped")
 
     # -- applying ----------------------------------------------------------------------------------
 
@@ -403,7 +403,11 @@ class ApplyWorker:
     # -- the present state, for any thread ---------------------------------------------------------
 
     def view(self) -> tuple[LogId, StoredMembership, Iterator[bytes]]:
-        """Return the last applied entry, with its membership and state. May raise SnapshotDeferred."""
+        """Return the last applied entry, with its membership and state.
+
+        Raises:
+            SnapshotDeferred: No snapshot can be taken now.
+        """
         with self._gate, snapshot_errors(self._applied):
             chunks = off_the_loop(self._state_machine.snapshot)
             return self._applied, self._membership, self._until_abandoned(with_snapshot_errors(chunks, self._applied))

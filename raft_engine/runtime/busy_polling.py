@@ -2,10 +2,10 @@
 
 A single write is a chain of a dozen short waits: for the next request, for a follower, for the
 disk. A process that sleeps has to be woken each time, which takes tens of microseconds on an idle
-processor, and more in a virtual machine. So for a moment after each step the event loop runs
-without sleeping. In every round without an event it yields the processor to other processes. With
+CPU, and more in a virtual machine. So for a moment after each step the event loop runs
+without sleeping. In every round without an event it yields the CPU to other processes. With
 many writes in a batch there is nothing to gain, so the leader's loop sleeps then. It also sleeps if
-another process computes continuously on the processor, as yielding would then take milliseconds.
+another process computes continuously on the CPU, as yielding would then take milliseconds.
 The kernel does the same for network cards (`busy_poll`) and for guests (`haltpoll`).
 """
 
@@ -36,7 +36,7 @@ class BusyPolling:
     Args:
         call_soon: Of the event loop, which polls its sockets without sleeping before it calls.
         clock: The clock of `step`.
-        has_work: Returns whether an event waits to be handled in this round. The processor is not
+        has_work: Returns whether an event waits to be handled in this round. The CPU is not
             yielded then: that event would wait for every other process.
     """
 

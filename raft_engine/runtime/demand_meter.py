@@ -1,6 +1,6 @@
 """Measures whether an engine serves clients and how late it is, for `common.pacer`.
 
-It looks at counters once per tick, so writes and reads pay nothing for it.
+It reads counters once per tick, so writes and reads pay nothing for it.
 """
 
 from __future__ import annotations

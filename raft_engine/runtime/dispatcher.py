@@ -270,7 +270,7 @@ class Dispatcher:
 
         Such a message reports the commit index to an idle target and needs no answer. Under load
         the next entries report it half a millisecond later. Separate messages after each single
-        write cost all nodes together a twentieth of their processor time.
+        write cost all nodes together a twentieth of their CPU time.
         """
         for target in [*self._notices]:
             self._send_notice(target)

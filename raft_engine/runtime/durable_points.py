@@ -50,7 +50,11 @@ class Points:
         return self.are_kept and membership.membership.allows_rejoin
 
     def save(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta:
-        """Save a point at an entry that is applied. May raise StorageFailed."""
+        """Save a point at an entry that is applied.
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
         assert isinstance(self._state_machine, DurableStateMachine)
         assert isinstance(self._snapshots, SnapshotFiles)
         size_bytes = self._state_machine.make_durable()
@@ -96,7 +100,7 @@ class Points:
             )
         else:
             return ()
-        return (Alarm("snapshot_rejected", f"this node cannot take the leader's snapshot: {rejection.reason}", hint),)
+        return (Alarm("snapshot_rejected", f"this node cannot install the leader's snapshot: {rejection.reason}", hint),)
 
     @property
     def _rejection(self) -> Rejection | None:

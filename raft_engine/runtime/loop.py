@@ -466,7 +466,7 @@ class EngineLoop:
         if self.is_over:
             return
         self.fatal = as_fatal(error)
-        logger.critical("the engine ends: %s", self.fatal, exc_info=error if needs_traceback(error) else None)
+        logger.critical("the engine stops: %s", self.fatal, exc_info=error if needs_traceback(error) else None)
         self._end(str(self.fatal))
 
     def close(self) -> None:

@@ -23,7 +23,8 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
     """Raise `error` as an exception of the state machine during `what`. Errors of storage are left
     to the caller.
 
-    May raise Panicked.
+    Raises:
+        Panicked: The state machine raised an exception or broke its contract.
     """
     if not isinstance(error, _NOT_THE_MACHINES):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
@@ -32,7 +33,11 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
 
 @contextlib.contextmanager
 def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
-    """Do the same for several calls. May raise Panicked."""
+    """Do the same for several calls.
+
+    Raises:
+        Panicked: The state machine raised an exception or broke its contract.
+    """
     try:
         yield
     except Exception as error:
@@ -48,7 +53,11 @@ class SnapshotFailed(SnapshotDeferred):
 
 @contextlib.contextmanager
 def snapshot_errors(applied: LogId) -> Iterator[None]:
-    """Mark the exceptions of building a snapshot. May raise SnapshotFailed."""
+    """Mark the exceptions of building a snapshot.
+
+    Raises:
+        SnapshotFailed: The state machine raised an exception during the snapshot.
+    """
     try:
         yield
     except _NOT_THE_MACHINES:

@@ -20,10 +20,10 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
     settings, found, now = loaded.settings, [], time.time()
     if settings.mode == "allow":
         detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
-        found.append(Alarm("tls_not_required", detail, 'tls.mode = "require" on every node, then SIGHUP', node_id))
+        found.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))
     if settings.accept_expired:
-        detail = "certificates are accepted whatever their dates are"
-        hint = "renew those that have expired, take accept_expired out of [tls], then SIGHUP"
+        detail = "expired certificates are accepted"
+        hint = "renew the expired certificates, remove accept_expired from [tls], then send SIGHUP"
         found.append(Alarm("expired_accepted", detail, hint, node_id))
     if loaded.own.chain[0].fingerprint in settings.refuse:
         detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
@@ -32,7 +32,7 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
     path = loaded.own.path(now)
     for one in path.certificates:
         if now < one.not_before:
-            hint = "correct the clock that is wrong, here or where it was made"
+            hint = "correct the clock of this machine, or of the machine that issued the certificate"
             found.append(Alarm("certificate_not_yet_valid", _dates(loaded, path, one, now), hint, node_id))
         elif now > one.renewal_due:
             code = "certificate_expires" if one.is_valid_at(now) else "certificate_expired"
@@ -82,6 +82,6 @@ def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: floa
 def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id: NodeId) -> str:
     """Return how to renew a certificate. An authority of `raftctl cert` names the domain."""
     if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
-        return "renew it where it was made (not by raftctl); the node takes up new files by itself"
+        return "renew it with its issuer, which is not raftctl (the node reloads the files automatically)"
     command = run("", "raftctl cert node", node_id, "--renew") if one is path.own else run("", "raftctl cert ca --renew")
-    return Hint(command, "or whatever writes that file")
+    return Hint(command, "or use the tool that manages that file")

@@ -31,7 +31,11 @@ logger = logging.getLogger("raft_engine.tls")
 
 
 def load_or_refuse(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls | None:
-    """Return what the files of [tls] hold. Raises: ConfigError: they cannot be used."""
+    """Return what the files of [tls] hold.
+
+    Raises:
+        ConfigError: The files cannot be used.
+    """
     if settings is None:
         return None
     try:
@@ -41,7 +45,11 @@ def load_or_refuse(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls |
 
 
 async def load_in_thread(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls | None:
-    """Return what the files of [tls] hold. Raises: ConfigError: they cannot be used, or stall."""
+    """Return what the files of [tls] hold.
+
+    Raises:
+        ConfigError: The files cannot be used, or their file system does not respond.
+    """
     if settings is None:
         return None
     return await FileWatch().read(_files_of(settings), lambda: load_or_refuse(settings, node_id))
@@ -109,7 +117,11 @@ class CertificateWatch:
             return True
 
     async def _load(self, settings: TlsSettings | None, management: str) -> None:
-        """Raises: ConfigError: the files cannot be used."""
+        """Load the certificates for these settings.
+
+        Raises:
+            ConfigError: The files cannot be used.
+        """
         if settings is None:
             self._tls.use(None)
             logger.warning("TLS is switched off")
@@ -123,7 +135,11 @@ class CertificateWatch:
             logger.info("the certificate %s is in use, valid until %s", settings.cert, until)
 
     def _read(self, settings: TlsSettings, present: LoadedTls | None, management: str) -> LoadedTls:
-        """Raises: ConfigError: the files cannot be used, or would make the node unreachable."""
+        """Return the certificates in the files, in a thread.
+
+        Raises:
+            ConfigError: The files cannot be used, or would make the node unreachable.
+        """
         loaded = load_or_refuse(settings, self._node_id)
         assert loaded is not None, "there are settings"
         if present is not None and (why := why_worse(loaded, present, management)):
@@ -132,7 +148,7 @@ class CertificateWatch:
 
     def _alarm(self, before: Alarm | None, error: ConfigError) -> Alarm:
         if before is None:
-            logger.warning("the new certificates cannot be used, and the earlier ones stay: %s", error)
+            logger.warning("the new certificates cannot be used, so the earlier certificates stay in use: %s", error)
         hint = "correct the files; raft-engine check-config checks them"
         return Alarm("certificates_not_loaded", f"{error}; the earlier settings stay in use", hint, self._node_id)
 

@@ -7,7 +7,7 @@
     the directory was copied from a running node     the start of the engine    UNTRUSTED
 
 `core/damage.py` has the consequences. The findings are also kept in a file beside the state machine's
-data, so a restart does not forget them, and whatever replaces those data removes them.
+data, so a restart does not forget them, and whatever replaces that data removes the findings.
 """
 
 from __future__ import annotations
@@ -29,10 +29,12 @@ from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
 
-UNVERIFIED: Final = "its data directory was copied from a running node, and its state is not compared with the others' yet"
+UNVERIFIED: Final = (
+    "its data directory was copied from a running node, and its state has not been compared with the other voters yet"
+)
 NO_SOUND_NODE_HINT: Final = Hint(
-    "no sound voter can take over: start one if there is one",
-    "otherwise wipe no node, and save what is intact on each: docs/disaster.md#every-copy-is-damaged",
+    "no intact voter can take over: if an intact voter is stopped, start it",
+    "otherwise wipe no node, and save the intact keys of each: docs/disaster.md#every-copy-is-damaged",
 )
 
 logger = logging.getLogger("raft_engine.node")
@@ -67,7 +69,7 @@ class DamageWatch:
 
     @property
     def damage(self) -> Damage | None:
-        """The worst finding, or None if the state machine is sound."""
+        """The worst finding, or None if the state machine is intact."""
         note = self.note
         if note.differs:
             return Damage(Fitness.UNTRUSTED, note.differs)
@@ -96,7 +98,7 @@ class DamageWatch:
             hint = rebuild
         else:
             hint = NO_SOUND_NODE_HINT
-        service = "is out of service" if seen.out_of_service else "serves only what it can verify"
+        service = "is out of service" if seen.out_of_service else "serves only the keys that it can verify"
         return (Alarm("state_damaged", f"node {node_id} {service}: {damage.why}", hint, node_id),)
 
     # -- findings ----------------------------------------------------------------------------------
@@ -144,6 +146,6 @@ class DamageWatch:
             try:
                 write_note(self._directory, self.note)
             except OSError as error:
-                logger.warning("what is known of damage cannot be stored in %s: %s", self._directory, error)
+                logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
             else:
                 self._stored = self.note

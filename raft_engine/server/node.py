@@ -280,7 +280,7 @@ class Node:
         self._host.engine_started(raft)
 
     def _end_as_failed(self) -> None:
-        logger.error("the engine failed, so the process ends, as --exit-on-failure requires")
+        logger.error("the engine failed, so the process exits (--exit-on-failure)")
         self.has_failed = True
         self.request_shutdown()
 
@@ -316,7 +316,9 @@ class Node:
         """Replace the settings, which include who has access."""
         self.audit.change_access(self.security, config.security)
         if self.security.has_admin and not config.security.has_admin:
-            logger.warning("no admin is left in %s, so nobody can change members or rebuild this node", config.tokens_file)
+            logger.warning(
+                "no admin is left in %s, so no client can change members or rebuild this node", config.tokens_file
+            )
         self.config, self.security = config, config.security
 
     # -- what the endpoint sees --------------------------------------------------------------------

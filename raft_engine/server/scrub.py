@@ -1,9 +1,13 @@
 """Reads the whole state machine regularly, and compares its digest with those of the voters.
 
-The read finds data that fail their checks. The comparison finds what no checksum can: old pages,
-torn copies, foreign files, and state machines that are not deterministic.
+The problem: checksums find altered bytes, but only when the bytes are read. They cannot find old
+pages, torn copies, foreign files, or a state machine that is not deterministic.
 
-A round compares the states after one entry. Any node whose round is due begins it:
+The simple answer is that every node computes a digest now and then. It fails because the nodes are
+at different entries, so even correct nodes have different digests. Stopping the writes for the
+comparison is not acceptable, and a mark on every timer would make an idle cluster write for ever.
+
+So a round compares the states after one entry. Any node whose round is due begins it:
 
     the log is idle    The node reads its state, and asks the voters for their digests at that entry.
                        The question makes them read theirs. Nothing is written.
@@ -114,7 +118,7 @@ class Scrub:
         alarms, node_id = list(self.damage.alarms()), self._raft.node_id
         if not alarms and self.damage.note.is_copy and self._failed_rounds:
             hint = Hint(
-                "start the other voters, as one with the same state is enough",
+                "start the other voters (one voter with the same state is enough)",
                 run("or rebuild this node", "raftctl rejoin-node", node_id),
             )
             alarms.append(Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id))

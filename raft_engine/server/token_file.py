@@ -60,7 +60,7 @@ class TokenFile:
 
     def _warn(self, why: str, config: NodeConfig) -> None:
         detail = f"{why}; the earlier tokens stay in use"
-        alarm = Alarm("tokens_not_loaded", detail, "correct the file; the node reads it again by itself", config.node_id)
+        alarm = Alarm("tokens_not_loaded", detail, "correct the file (the node reloads it automatically)", config.node_id)
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)

@@ -195,7 +195,12 @@ def encode_backup(description: BackupDescription, snapshot: Iterable[bytes]) -> 
 
 
 def read_description(data: bytes, path: str) -> BackupDescription:
-    """Return the description at the beginning of a backup. May raise Damaged or NewerFormat."""
+    """Return the description at the beginning of a backup.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+    """
     return BackupReader.describe(io.BytesIO(data).read, path)[0]
 
 
@@ -214,7 +219,10 @@ class BackupReader:
                 end.
             path: the name of the file in messages.
 
-        May raise Damaged or NewerFormat, or the exceptions of `read`.
+        Raises:
+            Damaged: The backup is corrupt or incomplete.
+            NewerFormat: A later version wrote the backup.
+            Exception: Whatever `read` raises.
         """
         self._read = read
         self._path = path
@@ -246,7 +254,9 @@ class BackupReader:
     def chunks(self) -> Iterator[bytes]:
         """Yield the state machine's chunks, once.
 
-        May raise Damaged, also for bytes after the end; the exceptions of `read`.
+        Raises:
+            Damaged: The backup is corrupt, is incomplete, or has bytes after its end.
+            Exception: Whatever `read` raises.
         """
         yield from self._chunks
         at = self._checksum.size_bytes
@@ -261,8 +271,12 @@ class BackupReader:
 
     @staticmethod
     def describe(read: Callable[[int], bytes], path: str) -> tuple[BackupDescription, bytes]:
-        """Return the description and its bytes. May raise Damaged or NewerFormat, or the exceptions of
-        `read`.
+        """Return the description and its bytes.
+
+        Raises:
+            Damaged: The backup is corrupt or incomplete.
+            NewerFormat: A later version wrote the backup.
+            Exception: Whatever `read` raises.
         """
         fixed = _exactly(read, _HEADER.size)
         if not fixed:

@@ -34,7 +34,8 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
         found: the log, which was reset to the newest snapshot if it did not reach that.
         applied: the last entry of the state machine, or of the snapshot if that is newer.
 
-    May raise Damaged.
+    Raises:
+        Damaged: The stored data is corrupt.
     """
     if found.purged.index > applied.index:
         raise Damaged(
@@ -60,7 +61,7 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
 def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:
     """Return the error for a state machine that lacks what it had made durable."""
     return Damaged(
-        f"the state machine ends at {applied}, but it had made {point} durable, and no snapshot has a copy of its data",
+        f"the state machine has lost data: it ends at entry {applied.index} instead of {point.index}, and no snapshot has a copy of its data",
         path=str(directory),
         hint=REBUILD_NODE_HINT,
     )

@@ -29,9 +29,9 @@ ZERO_CHUNK_BYTES: Final = 64 * 1024
 filled it (folios), and ext4 visits every block of a unit for each later write and sync."""
 
 NO_SPACE_ADVICE: Final = (
-    "free space on this disk, then start the node again; if there is space, a quota is used up, or the inodes are (df -i)"
+    "free space on this disk, then start the node again; if the disk has space, check the quota and the inodes (df -i)"
 )
-DISK_FAILS_ADVICE: Final = "the disk or its driver fails: check the kernel log, replace the disk, then rejoin the node"
+DISK_FAILS_ADVICE: Final = "the disk or its driver is failing: check the kernel log, replace the disk, then rejoin the node"
 _ADVICE: Final = {
     errno.ENOSPC: NO_SPACE_ADVICE,
     errno.EDQUOT: "raise the quota or free space, then start the node again",

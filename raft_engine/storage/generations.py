@@ -55,7 +55,7 @@ def write_generation(path: Path, generation: str, files: Files) -> None:
 
 
 def named_generation(path: Path, files: Files) -> str:
-    """Return the generation of an existing log, durably. A log without one gets one."""
+    """Return the generation of an existing log, durably. A log without a generation gets a new one."""
     generation = read_generation(path, files)
     if generation:
         # a killed process may have left the file's name unsynced
@@ -107,7 +107,7 @@ def claim_log(path: Path, files: Files) -> None:
         write_generation(path, renewed, files)
         save_generations(path, files, retired=stored.generation)
     except OSError as error:
-        raise storage_failed(error, "checking whose log this is", path) from error
+        raise storage_failed(error, "checking the log's generation", path) from error
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
         path / LOG_DIRECTORY,
@@ -117,7 +117,10 @@ def claim_log(path: Path, files: Files) -> None:
 def check_generation(path: Path, files: Files) -> None:
     """Check the same as `claim_log`, without changing anything.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     found = _misplaced(path, files)
     if found is not None and not belongs(*found):

@@ -18,8 +18,10 @@ STEP_BYTES: Final = 8 * 1024 * 1024
 
 
 def unname(files: Files, path: Path) -> int:
-    """Remove the name of a file and return a descriptor that keeps its content, for `free`. May
-    raise OSError.
+    """Remove the name of a file and return a descriptor that keeps its content, for `free`.
+
+    Raises:
+        OSError: A system call failed.
     """
     descriptor = files.open(path)
     try:
@@ -32,7 +34,10 @@ def unname(files: Files, path: Path) -> int:
 
 def free(files: Files, descriptor: int) -> None:
     """Truncate an unnamed file in steps, and close it. One that an operator has linked to another
-    name stays whole. Blocks. May raise OSError.
+    name stays whole. Blocks.
+
+    Raises:
+        OSError: A system call failed.
     """
     try:
         if files.has_name(descriptor):

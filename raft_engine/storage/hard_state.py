@@ -55,7 +55,9 @@ class HardStateFile:
     def __init__(self, directory: Path, files: Files) -> None:
         """Open the file. A missing one is created with the default hard state.
 
-        May raise Damaged or NewerFormat.
+        Raises:
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
         """
         self._path = directory / FILE_NAME
         self._slots = TwoSlots(files, self._path, HARD_STATE_MAGIC, _encoder.encode(HardState()), NEW_INCARNATION_HINT)
@@ -98,7 +100,10 @@ def read_hard_state(directory: Path, files: Files) -> tuple[HardState, bool]:
     """Return the hard state without changing anything, and whether both of its copies are
     undamaged.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     value, is_whole = _read(directory / FILE_NAME, files)
     return _decode(value, directory / FILE_NAME)[0], is_whole
@@ -107,7 +112,10 @@ def read_hard_state(directory: Path, files: Files) -> tuple[HardState, bool]:
 def read_generations(directory: Path, files: Files) -> Generations:
     """Return the generations stored beside the vote, without changing anything.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[1]
 

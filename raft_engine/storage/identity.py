@@ -100,7 +100,10 @@ def bootstrap_state(identity: Identity) -> BootstrapState:
 def load_identity(directory: Path, files: Files) -> Identity | None:
     """Return the identity in `directory`, or None if it has none.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     path = directory / FILE_NAME
     try:
@@ -113,7 +116,9 @@ def load_identity(directory: Path, files: Files) -> Identity | None:
 def decode_identity(data: bytes, path: str) -> Identity:
     """Return the identity in the content of a file.
 
-    May raise Damaged or NewerFormat.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
     """
     try:
         identity = checksummed_json.decode(data, "identity", Identity, newest=FORMAT, path=path)
@@ -179,7 +184,7 @@ def new_incarnation(files: Files) -> Incarnation:
 
 
 def _copied(identity: Identity, created_at: str) -> Copied:
-    """Return what kind of copy this directory is. It remains one until it is confirmed."""
+    """Return what kind of copy this directory is. The directory counts as a copy until it is confirmed."""
     before = identity.hard_state_created_at
     if not (before and created_at and identity.has_promised) or before == created_at:
         return identity.copied
@@ -225,7 +230,7 @@ class DirectoryLock:
             raise DirectoryLocked(
                 f"process {holder} has this data directory open",
                 path=str(directory),
-                hint="one process per data directory: if that one is not meant to run, stop it; "
+                hint="only one process can use a data directory: stop that process if it should not be running; "
                 "further processes of an application, such as workers and scripts, use raft_engine.connect",
             ) from error
         except BaseException:

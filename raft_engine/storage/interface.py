@@ -220,7 +220,11 @@ class HeldState(HeldSnapshot, Protocol):
     """The file of a state machine as of one entry, while the state machine continues."""
 
     def size(self) -> int:
-        """Return the size of the file, when it is ready to be read. May raise StorageError."""
+        """Return the size of the file, when it is ready to be read.
+
+        Raises:
+            StorageError: The data cannot be read or used.
+        """
 
 
 class SendsFile(DurableStateMachine):
@@ -236,7 +240,10 @@ class SendsFile(DurableStateMachine):
     @abstractmethod
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
         """Verify all data in a received file, without changing it, and often call `progress` with
-        the share that is done. May raise StorageError.
+        the share that is done.
+
+        Raises:
+            StorageError: The data cannot be read or used.
         """
 
     @abstractmethod

@@ -34,7 +34,10 @@ LAST: Final = LogIndex(2**63 - 1)
 def read_marks(path: Path, files: Files) -> Marks:
     """Return the marks of the log in a data directory.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     marks_path = path / LOG_DIRECTORY / MARKS_NAME
     descriptor = files.open(marks_path, write=False)
@@ -48,7 +51,10 @@ def read_marks(path: Path, files: Files) -> Marks:
 def last_log_id(path: Path, files: Files) -> LogId:
     """Return the last entry of the log in a data directory, or the purged one if the log is empty.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     marks = read_marks(path, files)
     newest = segment_paths(path / LOG_DIRECTORY, files).get(marks.newest)
@@ -114,7 +120,10 @@ def newest_snapshot(path: Path, files: Files | None = None) -> tuple[SnapshotMet
     """Return the newest snapshot of a data directory and its chunks, each verified when it is read;
     None: there is none.
 
-    May raise Damaged, NewerFormat or OSError. also while the chunks are read.
+    Raises:
+        Damaged: The snapshot is corrupt. Reading the chunks may raise this too.
+        NewerFormat: A later version wrote the snapshot.
+        OSError: A system call failed.
     """
     files = files or Files()
     found = [_snapshot_in(file, files) for file in _snapshot_files(path, files)]

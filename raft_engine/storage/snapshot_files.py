@@ -119,7 +119,7 @@ class HeldFile:
     def read(self, offset: int, count: int) -> bytes:
         with self._lock:
             if self._descriptor is None:
-                raise StorageError("the snapshot is not held any more", path=str(self._path))
+                raise StorageError("the snapshot has been released", path=str(self._path))
             return _read_at(self._files, self._descriptor, self._path, offset, count)
 
     def close(self) -> None:
@@ -257,7 +257,11 @@ class SnapshotFiles:
         return HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _release(self, meta: SnapshotMeta, descriptor: int) -> None:
-        """Close a held file. May raise StorageError."""
+        """Close a held file.
+
+        Raises:
+            StorageError: The data cannot be read or used.
+        """
         with self._lock:
             self._readers.discard((meta.snapshot_id, descriptor))
             is_wanted = meta in self._kept or self._is_read(meta.snapshot_id)
@@ -422,7 +426,7 @@ class SnapshotFiles:
                 receiving.synced = receiving.have
 
     def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
-        _logger.warning("the snapshot %s is rejected, it is fetched again: %s", meta.snapshot_id, reason)
+        _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)
         earlier = 0 if self.rejection is None else self.rejection.damaged_count
         self.rejection = Rejection(meta, reason, earlier + (not lacks_space), lacks_space)
 
@@ -514,7 +518,10 @@ def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:
     """Return the metadata of the complete snapshots in a directory, after checking their headers
     and ends.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     metas: list[SnapshotMeta] = []
     for name in files.names(directory):

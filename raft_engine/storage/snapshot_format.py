@@ -107,7 +107,9 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
     """Return the metadata of a snapshot of `size` bytes, after checking its header and that it ends
     with its trailer. A point is verified completely.
 
-    May raise Damaged or NewerFormat.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
     """
     meta, header = _read_header(read_at, size, path)
     if meta.is_point and list(_chunks(read_at, header, size, path)):
@@ -143,7 +145,9 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 
     `read_at` is called for ascending offsets, except that the prefix of the trailer is read twice.
 
-    May raise Damaged or NewerFormat. the iterator too.
+    Raises:
+        Damaged: The snapshot is corrupt. Reading the chunks may raise this too.
+        NewerFormat: A later version wrote the snapshot.
     """
     meta, header = _read_full_header(read_at, _SIZE_UNKNOWN, path)
     return msgspec.structs.replace(meta, size_bytes=0), _chunks(read_at, header, None, path)

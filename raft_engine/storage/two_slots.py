@@ -53,7 +53,8 @@ def encode_slot(magic: bytes, slot: Slot) -> bytes:
 def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
     """Return the content of a page; None: it is damaged or was never written.
 
-    May raise NewerFormat.
+    Raises:
+        NewerFormat: A later version wrote the data.
     """
     if len(page) < _HEADER.size:
         return None

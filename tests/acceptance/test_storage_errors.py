@@ -189,7 +189,7 @@ def test_a_directory_of_another_user(make_cluster):
     os.chown(node.data, 65534, -1)
     message = refused(node)
     assert message.startswith("the data directory belongs to user 65534, this process runs as user 0")
-    assert "run this as its owner: sudo -u '#65534'" in message
+    assert "run this command as the owner: sudo -u '#65534'" in message
     assert f"chown -R 0 {node.data}" in message
 
 

@@ -69,7 +69,7 @@ async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):
     assert (found.description.cluster, len(found.description.cluster_id)) == ("raft", 32)
     assert found.description.state_machine == "tests.runtime.cluster.Words"
     backup.close()
-    with pytest.raises(StorageError, match="not held any more"):
+    with pytest.raises(StorageError, match="has been released"):
         backup.read(len(data) - 100, 10)
 
 
@@ -125,7 +125,7 @@ async def test_it_ends_with_its_engine(trio):
     await leader.client_write(b"word")
     backup = await leader.backup()
     await trio.stop(leader.node_id)
-    with pytest.raises(StorageError, match="not held any more"):
+    with pytest.raises(StorageError, match="has been released"):
         backup.read(backup.size_bytes - 100, 10)
     with pytest.raises(Stopped):
         await leader.backup()

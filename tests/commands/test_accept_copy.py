@@ -35,7 +35,7 @@ def start(directory) -> Copied:
 def test_a_copied_directory_is_noticed_until_it_is_accepted(copy, capsys):
     assert Copied.RUNNING == start(copy) == start(copy)
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    assert "participates when it is started" in capsys.readouterr().err
+    assert "the copy is accepted" in capsys.readouterr().err
     assert Copied.NO == start(copy)
 
 
@@ -44,7 +44,7 @@ def test_a_copy_whose_log_names_no_members_can_be_accepted(tmp_path, capsys):
     open_dir(tmp_path / "n1").close()
     copy = shutil.copytree(tmp_path / "n1", tmp_path / "copy")
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    assert "participates when it is started" in capsys.readouterr().err
+    assert "the copy is accepted" in capsys.readouterr().err
 
 
 def test_a_copy_can_be_accepted_before_its_node_was_started_on_it(copy):

@@ -36,19 +36,19 @@ def test_an_unknown_host_name_is_reported_as_such(monkeypatch):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
-    assert "the name is not known here" in why_not("listen.raft", "nobody.invalid:7101")
+    assert "the host name cannot be resolved" in why_not("listen.raft", "nobody.invalid:7101")
 
 
 @pytest.mark.parametrize("name", ["a..b", "a" * 64])
 def test_an_invalid_name_is_reported_as_such(name):
-    assert f"{name}:7101: that cannot be a name (" in why_not("listen.raft", f"{name}:7101")
+    assert f"{name}:7101: the host name is not valid (" in why_not("listen.raft", f"{name}:7101")
 
 
 @pytest.mark.parametrize(
     ("number", "words"),
     [
-        (errno.EACCES, "may not be listened on by this user; take a port above 1023"),
-        (errno.ENOBUFS, "cannot be listened on ("),
+        (errno.EACCES, "needs privileges that this user lacks; choose a port above 1023"),
+        (errno.ENOBUFS, "cannot be used ("),
     ],
 )
 def test_any_other_reason_is_reported(monkeypatch, number, words):

@@ -39,7 +39,7 @@ def test_everything_readable_is_saved_and_nothing_is_changed(tmp_path, directory
     assert (about.cluster, about.cluster_id, about.node_id, about.last_log_id) == ("demo", "c1", 1, LAST)
     assert not about.current
     assert (about.committed, about.term_ends) == (LAST, (LAST,))
-    assert "saved 4 keys, up to entry T1-N1.9" in capsys.readouterr().err
+    assert "saved 4 keys, up to entry 9" in capsys.readouterr().err
 
 
 def test_retired_data_and_a_damaged_log_are_saved_as_far_as_they_are_readable(tmp_path, directory):
@@ -111,7 +111,7 @@ def test_what_cannot_be_saved_is_refused_and_leaves_no_file(tmp_path, directory,
     assert f"raft-engine backup {directory}" in capsys.readouterr().err
     started(tmp_path / "empty").close()
     assert main(["backup", str(tmp_path / "empty"), str(target)]) != 0
-    assert "there are no keys in it" in capsys.readouterr().err
+    assert "has no keys" in capsys.readouterr().err
     assert not target.exists()
     target.write_text("mine")
     assert main(["backup", str(directory), str(target)]) == 5

@@ -41,13 +41,13 @@ def test_people_see_everything_on_one_screen(directory, capsys):
         f"directory      {directory}",
         f"identity       node 1 of cluster 'demo', incarnation {incarnation}",
         "               process starts: 1; state: started",
-        "vote           term 4, for node 2, who leads it",
+        "vote           term 4, for node 2, the leader of that term",
         "log            entries 4 to 9; purged up to entry 3 of term 1",
         "               4 to 9: term 1, leader 1",
         f"               {first_segment(directory).name}  9 entries, 823 B of 8.0 KiB used",
         "snapshot       up to entry 5 of term 1, 514 B",
         f"state machine  applied entry 9 of term 1, 4 keys, {(directory / 'sm' / 'state-1.db').stat().st_size / 1024:.1f} KiB",
-        "sound: every checksum was verified",
+        "intact: every checksum was verified",
     ]
     assert err == ""
 

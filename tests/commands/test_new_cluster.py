@@ -181,7 +181,7 @@ def test_a_damaged_log_is_taken_up_to_the_damage_unless_the_database_is_beyond_i
     ("changes", "code", "message"),
     [
         ({"cluster": "orders"}, 6, "the plan is for cluster 'orders'"),
-        ({"survivors": ()}, 5, "gives node 1 up, but its data is here"),
+        ({"survivors": ()}, 5, "treats node 1 as lost, but its data is here"),
         ({"old_cluster_id": "0" * 32}, 6, "not the directory that was reported"),
     ],
 )
@@ -343,7 +343,7 @@ def test_a_cluster_that_speaks_tls_is_asked_with_the_certificates_of_node_toml(t
 def test_an_id_that_the_cluster_uses_is_refused_and_a_free_one_named(tmp_path, config, directory, capsys, found):
     found["members"] = members_at(n1=9207, n4=9204)
     arguments = ["new-cluster", "--config", str(config), "--join", NEW_ID, *NAMED]
-    assert "write node_id = 5 into node.toml" in refused(tmp_path, capsys, arguments, 5)
+    assert "set node_id = 5 in node.toml" in refused(tmp_path, capsys, arguments, 5)
     config.write_text(config.read_text().replace("node_id = 1", "node_id = 5"))
     assert main(arguments) == 0
     assert "raftctl member add 5=127.0.0.1:9201" in capsys.readouterr().err

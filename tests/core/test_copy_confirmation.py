@@ -59,17 +59,17 @@ def test_a_copy_that_holds_everything_has_nothing_to_recover():
 @pytest.mark.parametrize(
     ("answers", "waits_for"),
     [
-        ({P: recalled(1, (1, 4))}, "an answer of node 3"),
-        ({}, "an answer of nodes 2, 3"),
-        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="running")}, "node 3, on a copy of its directory as well"),
-        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="moved")}, "node 3, on a copy of its directory as well"),
+        ({P: recalled(1, (1, 4))}, "an answer from node 3"),
+        ({}, "an answer from nodes 2, 3"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="running")}, "node 3 (also on a copied directory)"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="moved")}, "node 3 (also on a copied directory)"),
         ({P: recalled(2, (1, 4)), X: recalled(1, (1, 4))}, "the other voters to agree on a term"),
-        ({P: recalled(1, (1, 4), known=Boot(6, "f")), X: recalled(1, (1, 4))}, "node 2 to find it at its address"),
-        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=None)}, "node 3 to find it at its address"),
+        ({P: recalled(1, (1, 4), known=Boot(6, "f")), X: recalled(1, (1, 4))}, "node 2 to connect to it at its address"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=None)}, "node 3 to connect to it at its address"),
         ({P: recalled(1, (1, 4), node=4), X: recalled(1, (1, 4))}, "node 4, which the others follow, to stop leading"),
         (
             {P: recalled(1, (1, 4), **knowing(TRIO, members(1, 2, 3, 4, 5))), X: recalled(1, (1, 4))},
-            "an answer of nodes 4, 5",
+            "an answer from nodes 4, 5",
         ),
     ],
     ids=[
@@ -103,7 +103,7 @@ def test_it_never_goes_on_when_a_later_start_is_known():
 def test_another_copy_that_has_not_taken_part_does_not_outdate_it():
     seen = recalled(1, (1, 4), known=Boot(7, "another copy"), took_part=Boot(6, "f"))
     found = verdict({P: recalled(1, (1, 4)), X: seen})
-    assert ("", "node 3 to find it at its address") == (found.outdated, found.waits_for)
+    assert ("", "node 3 to connect to it at its address") == (found.outdated, found.waits_for)
     assert verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), took_part=Boot(6, "another"))}).outdated
 
 
@@ -114,7 +114,7 @@ def test_learners_are_informed_which_start_takes_part():
 
 def test_a_node_that_takes_no_part_itself_cannot_say_that_a_copy_is_outdated():
     found = verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=Boot(7, "another"), copied="fenced")})
-    assert ("", "node 3, on a copy of its directory as well") == (found.outdated, found.waits_for)
+    assert ("", "node 3 (also on a copied directory)") == (found.outdated, found.waits_for)
 
 
 def test_it_never_goes_on_when_another_incarnation_took_its_place():

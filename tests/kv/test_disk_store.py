@@ -403,7 +403,7 @@ def test_an_altered_applied_index_is_noticed(open_store, tmp_path):
 def test_missing_rows_are_noticed_by_a_snapshot(open_store, tmp_path):
     filled(open_store(), 40).close()
     execute(tmp_path / "sm" / "state-1.db", "DELETE FROM items WHERE key = x'6c617374'")
-    with pytest.raises(Damaged, match="it has 17 of 18 keys"):
+    with pytest.raises(Damaged, match="has 17 of 18 keys"):
         list(open_store().snapshot())
 
 
@@ -411,7 +411,7 @@ def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
     monkeypatch.setattr(database, "FORMAT", 3)
     open_store().close()
     monkeypatch.undo()
-    with pytest.raises(NewerFormat, match="it has format 3; this program reads up to 2"):
+    with pytest.raises(NewerFormat, match="has format 3; this program reads up to 2"):
         open_store()
 
 

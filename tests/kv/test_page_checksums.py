@@ -94,7 +94,7 @@ def test_a_header_that_turns_the_verification_off_is_damage(log, tmp_path):
     fill(log)
     log.store.close()
     flip(tmp_path / "sm" / "state-1.db", 20, 8)
-    with pytest.raises(Damaged, match="does not announce the page checksums"):
+    with pytest.raises(Damaged, match="the flag for page checksums is missing"):
         DiskStore(tmp_path / "sm")
 
 

@@ -54,7 +54,7 @@ async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio
     trio.copy(3, "moved")
     await trio.stop(3)
     code, output = await accept("moved")
-    assert (0, True) == (code, "nothing was changed: start node 3; the other voters confirm this copy" in output)
+    assert (0, True) == (code, "nothing was changed: start node 3, and the other voters will confirm this copy" in output)
     trio.put_back(3, "moved")
     await trio.start(3)
     index = (await (await trio.leader()).client_write(b"after")).log_id.index

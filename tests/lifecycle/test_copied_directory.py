@@ -31,7 +31,7 @@ async def test_a_copy_of_the_present_run_elects_no_leader_that_lacks_what_it_ack
     await trio.stop(voter, leader.node_id)
     trio.put_back(voter, "nightly")
     await trio.start(voter, behind)
-    await logged(caplog, f"it waits for an answer of node {leader.node_id}")
+    await logged(caplog, f"it waits for an answer from node {leader.node_id}")
     assert trio.rafts[voter].metrics().leader is None
 
     await trio.start(leader.node_id)
@@ -65,7 +65,7 @@ async def test_copies_of_all_running_directories_elect_no_leader(trio: Trio, cap
         trio.put_back(node_id, f"copy{node_id}")
     await trio.start(1, 2, 3)
     for one, others in ((1, "2, 3"), (2, "1, 3"), (3, "1, 2")):
-        await logged(caplog, f"it waits for nodes {others}, on a copy of its directory as well")
+        await logged(caplog, f"it waits for nodes {others} (also on a copied directory)")
         assert trio.rafts[one].metrics().leader is None
 
 
@@ -77,7 +77,7 @@ async def test_the_original_goes_on_after_a_copy_that_never_took_part(trio: Trio
     await trio.stop(node_id, down)
     trio.exchange(node_id, "nightly")
     await trio.start(node_id)
-    await logged(caplog, f"it waits for an answer of node {down}")
+    await logged(caplog, f"it waits for an answer from node {down}")
     await trio.until_known(node_id, start=2, to=[leader.node_id])
     await trio.stop(node_id)
     trio.exchange(node_id, "nightly")
@@ -96,7 +96,7 @@ async def test_the_original_is_the_older_one_once_its_copy_has_taken_part(trio: 
     await trio.stop(node_id)
     trio.exchange(node_id, "nightly")
     await trio.start(node_id)
-    await logged(caplog, "the other voters have confirmed what it must know")
+    await logged(caplog, "the other voters have confirmed the copy")
     await trio.stop(other)
     await leader.client_write(b"acknowledged by the copy")
     await trio.stop(node_id)

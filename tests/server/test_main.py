@@ -481,7 +481,7 @@ async def test_a_node_ends_with_10_when_its_engine_failed_if_it_is_asked_to(file
     process = await live(files, "--exit-on-failure")
     files.directory(1).rename(tmp_path / "moved")
     assert await process.wait() == 10
-    assert "the engine failed, so the process ends" in (await process.stderr.read()).decode()
+    assert "the engine failed, so the process exits" in (await process.stderr.read()).decode()
 
 
 async def test_sigterm_ends_the_first_process_of_a_container_while_it_loads(tmp_path):
@@ -551,7 +551,7 @@ def test_check_config_warns_of_an_address_that_is_taken(tmp_path, capsys):
             f'cluster = "demo"\nnode_id = 1\ndata_dir = "n1"\n[listen]\nmanagement = "{address}"\nraft = "127.0.0.1:0"\n'
         )
         assert main(["check-config", "--config", str(path)]) == 0
-    assert f"warning: listen.management {address} is taken; this node runs already" in capsys.readouterr().err
+    assert f"warning: listen.management {address} is in use; this node is already running" in capsys.readouterr().err
 
 
 def test_check_config_says_what_is_wrong_and_ends_with_code_3(tmp_path, capsys):

@@ -235,7 +235,7 @@ def test_a_certificate_of_another_authority_is_renewed_there(tmp_path, monkeypat
     watch = watch_of(tmp_path)
     then = time.time() + 3640 * 86400
     monkeypatch.setattr(time, "time", lambda: then)
-    assert all(alarm.hint.startswith("renew it where it was made") for alarm in watch.alarms)
+    assert all(alarm.hint.startswith("renew it with its issuer") for alarm in watch.alarms)
 
 
 def test_a_node_that_refuses_its_own_certificate_says_so(tmp_path):

@@ -250,7 +250,7 @@ def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(d
     directory.chmod(0o755)
     report = describe(directory)
     assert kinds(report) == []
-    assert any("other users can access it (mode 0755)" in note for note in report["notes"])
+    assert any("other users can access the directory (mode 0755)" in note for note in report["notes"])
 
 
 def test_a_file_that_the_disk_does_not_give_out_is_unreadable_not_lost(directory, segment, monkeypatch):

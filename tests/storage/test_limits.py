@@ -44,6 +44,6 @@ def test_the_log_names_the_limit(tmp_path, limited):
     log.close()
 
 
-@pytest.mark.parametrize(("number", "word"), [(errno.EDQUOT, "raise the quota"), (errno.ENOSPC, "a quota is used up")])
+@pytest.mark.parametrize(("number", "word"), [(errno.EDQUOT, "raise the quota"), (errno.ENOSPC, "check the quota")])
 def test_a_quota_is_named(number, word):
     assert word in str(storage_failed(OSError(number, os.strerror(number)), "writing", Path("/data")))

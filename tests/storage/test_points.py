@@ -61,7 +61,7 @@ def test_a_start_refuses_a_state_older_than_its_point():
     old = encode_file(node.store)
     node = snapshot().do(write(2).do(node))
     node.files.replace(DATA / "sm" / "state", old)
-    with pytest.raises(Damaged, match=r"ends at T1-N1\.2, but it had made T1-N1\.4 durable.*rejoin-node"):
+    with pytest.raises(Damaged, match=r"ends at entry 2 instead of 4.*rejoin-node"):
         restart().do(node)
 
 

@@ -280,7 +280,7 @@ def test_a_lock_names_its_holder(node: Path):
     directory = open_dir(node)
     error = refusal(node, StorageError)
     assert f"process {os.getpid()} has this data directory open" in str(error)
-    assert "one process per data directory" in str(error)
+    assert "only one process can use" in str(error)
     directory.close()
 
 

@@ -148,7 +148,7 @@ def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(directory, ret
 
 def test_a_log_without_the_snapshot_that_it_needs_is_not_brought_back(directory, retired, tmp_path):
     (directory.path / retired / "snapshots").rename(tmp_path / "elsewhere")
-    with pytest.raises(StorageError, match="the snapshot that covers those before is missing"):
+    with pytest.raises(StorageError, match="the snapshot of the earlier entries is missing"):
         directory.restore_retired(retired)
     (tmp_path / "elsewhere").rename(directory.path / retired / "snapshots")
     directory.restore_retired(retired)

@@ -265,7 +265,7 @@ def test_a_log_that_ends_before_its_purge_mark_is_noticed(tmp_path):
     path = segments(tmp_path)[0]
     content = path.read_bytes()
     path.write_bytes(content[: content.index(entries[10].record)].ljust(len(content), b"\0"))
-    with pytest.raises(Damaged, match="entry 11: it was durable and is missing"):
+    with pytest.raises(Damaged, match="entry 11: it is missing, although"):
         open_log(tmp_path)
 
 

@@ -24,8 +24,11 @@ NAME: Final = "addresses.json"
 
 
 def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
-    """Return the new addresses by node, or none if there is no file. May raise Damaged or
-    StorageFailed.
+    """Return the new addresses by node, or none if there is no file.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+        StorageFailed: The disk failed.
     """
     path = directory / NAME
     try:
@@ -40,7 +43,11 @@ def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
 
 
 def write_moved(directory: Path, moved: Mapping[NodeId, NodeAddress], files: Files) -> None:
-    """Replace the addresses durably. Remove the file if there are none. May raise StorageFailed."""
+    """Replace the addresses durably. Remove the file if there are none.
+
+    Raises:
+        StorageFailed: The disk failed.
+    """
     path = directory / NAME
     try:
         if moved:

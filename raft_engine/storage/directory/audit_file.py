@@ -36,7 +36,11 @@ class AuditFile:
         self._file_bytes = file_bytes
 
     def append(self, line: bytes) -> None:
-        """Add a line, which needs no newline at its end. May raise OSError."""
+        """Add a line, which needs no newline at its end.
+
+        Raises:
+            OSError: A system call failed.
+        """
         file = self._files.open(self._path, create=True)
         try:
             size = self._files.size(file)
@@ -51,7 +55,11 @@ class AuditFile:
             self._files.close(file)
 
     def newest_first(self) -> Iterator[bytes]:
-        """Yield the lines of all files, backwards. May raise OSError."""
+        """Yield the lines of all files, backwards.
+
+        Raises:
+            OSError: A system call failed.
+        """
         for path in filter(self._files.exists, map(self._numbered, range(FILES_KEPT))):
             file = self._files.open(path, write=False)
             try:

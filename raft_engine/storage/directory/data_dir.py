@@ -104,7 +104,12 @@ class DataDir:
                 still be wiped.
             starts: whether the node is going to run; see `open_or_create`.
 
-        May raise DirectoryLocked, WrongDirectory, Damaged, NewerFormat or StorageFailed.
+        Raises:
+            DirectoryLocked: Another process has the directory open.
+            WrongDirectory: The directory belongs to another node or cluster.
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         self.path = path
         self._files = files or Files()
@@ -227,7 +232,10 @@ class DataDir:
         """Let `replace` exchange the content of the locked directory, and load its identity as a
         start does. No other thread writes the old identity over the new one meanwhile.
 
-        May raise Damaged, NewerFormat, StorageFailed, and the errors of `replace`.
+        Raises:
+            Damaged, NewerFormat: The new data cannot be opened.
+            StorageFailed: The disk failed.
+            Exception: Whatever `replace` raises.
         """
         with self._identity_lock:
             try:
@@ -247,7 +255,10 @@ class DataDir:
     def open_stores(self) -> None:
         """Open log and snapshots after `close_stores`, and complete an interrupted wipe first.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        Raises:
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         assert self._log is None, "the stores are open"
         with ExitStack() as undo:
@@ -324,7 +335,8 @@ class DataDir:
         The engine must be stopped. The stores are closed; `open_stores` opens empty ones. A
         repetition changes nothing.
 
-        May raise StorageFailed.
+        Raises:
+            StorageFailed: The disk failed.
         """
         self.close_stores()
         return wipe(self.path, recover_until, reason, self._files)
@@ -354,7 +366,10 @@ class DataDir:
     def stored_hard_state(self) -> HardState:
         """Return the hard state on disk, also while the stores are closed.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        Raises:
+            Damaged: The stored data is corrupt.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         try:
             return read_hard_state(self.path, self._files)[0]
@@ -365,7 +380,8 @@ class DataDir:
         """Check that the path still leads to the opened directory: open files remain writable after
         they are removed.
 
-        May raise StorageFailed.
+        Raises:
+            StorageFailed: The disk failed.
         """
         try:
             self._lock.check_in_place()

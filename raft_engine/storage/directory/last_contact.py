@@ -32,7 +32,11 @@ class Contact(msgspec.Struct, frozen=True):
 
 
 def save_contact(directory: Path, contact: Contact, files: Files) -> None:
-    """Replace the file atomically, but without a sync. May raise OSError."""
+    """Replace the file atomically, but without a sync.
+
+    Raises:
+        OSError: A system call failed.
+    """
     path = directory / FILE_NAME
     building = path.with_name(f"{FILE_NAME}.tmp")
     descriptor = files.open(building, create=True)
@@ -46,7 +50,10 @@ def save_contact(directory: Path, contact: Contact, files: Files) -> None:
 
 def load_contact(directory: Path, files: Files) -> Contact | None:
     """Return the content of the file; None: it does not exist or is unreadable, as a crash may
-    leave it empty. May raise OSError.
+    leave it empty.
+
+    Raises:
+        OSError: A system call failed.
     """
     try:
         return msgspec.json.decode(files.read_whole(directory / FILE_NAME), type=Contact)

@@ -72,7 +72,10 @@ def begin_cluster(
     Args:
         base: the entry after which the log continues; the state counts as its result.
 
-    May raise StorageError, StorageFailed, OSError, and the exceptions of `source`.
+    Raises:
+        StorageError: The state cannot be used.
+        StorageFailed, OSError: The disk failed.
+        Exception: Whatever `source` raises.
     """
     incoming = begin_incoming(path, files)
     try:
@@ -103,7 +106,10 @@ def join_cluster(path: Path, identity: Identity, files: Files) -> str:
     Returns:
         As `begin_cluster`.
 
-    May raise StorageError, StorageFailed or OSError.
+    Raises:
+        StorageError: The data cannot be read or used.
+        StorageFailed: The disk failed.
+        OSError: A system call failed.
     """
     incoming = begin_incoming(path, files)
     _save_hard_state(incoming, HardState(), files)

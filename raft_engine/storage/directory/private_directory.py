@@ -71,9 +71,9 @@ def check_private(directory: Path, files: Files) -> int:
         raise WrongDirectory(
             f"the data directory belongs to user {owner}, this process runs as user {os.geteuid()}",
             path=str(directory),
-            hint=f"run this as its owner: sudo -u '#{owner}' …; only if no service of that user needs it: "
-            f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, name a "
-            "directory inside it, which the node makes for itself",
+            hint=f"run this command as the owner: sudo -u '#{owner}' …; if no service of that user needs the directory: "
+            f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, "
+            "set data_dir to a new directory inside it",
         )
     others = {name for name in files.names(directory) if not is_audit_file(name)}
     is_ours = files.exists(directory / FILE_NAME) or others <= _OF_A_FIRST_START

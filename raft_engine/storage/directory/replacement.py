@@ -70,7 +70,10 @@ def is_replaced(directory: Path, files: Files) -> bool:
 
 def why_replaced(directory: Path, files: Files) -> str | None:
     """Return a description of what replaced the data in `directory`; None: nothing did, or it is
-    unreadable. May raise OSError.
+    unreadable.
+
+    Raises:
+        OSError: A system call failed.
     """
     if not is_replaced(directory, files):
         return None
@@ -97,7 +100,9 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
     Returns:
         The name of the directory with the old data; "": there was none.
 
-    May raise StorageError or OSError.
+    Raises:
+        StorageError: The data cannot be read or used.
+        OSError: A system call failed.
     """
     identity = load_identity(path / comes, files)
     assert identity is not None, "what takes the place of a node is one"
@@ -220,12 +225,14 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
 
 
 def _check_may_come_back(path: Path, name: str, files: Files) -> None:
-    """Refuse to restore the old data if something was written to its replacement. May raise
-    StorageError.
+    """Refuse to restore the old data if something was written to its replacement.
+
+    Raises:
+        StorageError: The data cannot be read or used.
     """
     replaced = _read_replaced(path / name, files)
     if load_identity(path / name, files) is None:
-        raise StorageError("there is no identity in it", path=str(path / name), hint="restore its whole content")
+        raise StorageError("the directory has no identity", path=str(path / name), hint="restore its whole content")
     present = load_identity(path, files)
     if present is None or present.incarnation != replaced.incarnation:
         last = last_replaced(path, present, files)
@@ -239,7 +246,7 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
         raise WouldLose(
             f"{written} was written since the current data replaced {name}: it would be lost",
             path=str(path),
-            hint="continue with the current data; raft-engine inspect and its --export can read the old one in place",
+            hint="continue with the current data (raft-engine inspect --export can still read the old data)",
         )
 
 

@@ -26,7 +26,7 @@ _ONLY_COPY: Final = "it may be the only copy of writes to an earlier cluster"
 
 
 class Retired(NamedTuple):
-    """One directory. `reason`: why it was retired. `kept`: why it must stay; None: it need not."""
+    """One directory. `reason`: why it was retired. `kept` says why the data must stay, and is None if the data may be removed."""
 
     name: str
     size_bytes: int
@@ -35,10 +35,13 @@ class Retired(NamedTuple):
 
 
 def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> list[Retired]:
-    """Return the retired data in a data directory, oldest first. May raise StorageFailed.
+    """Return the retired data in a data directory, oldest first.
 
     Args:
-        continues: The last entry that the node's cluster has taken over from each earlier one.
+        continues: The last entry that the node's cluster has taken over from each earlier cluster.
+
+    Raises:
+        StorageFailed: The disk failed.
     """
     try:
         names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
@@ -47,7 +50,7 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
         for directory in (path / name for name in reversed(names)):
             if directory.is_symlink() or not directory.is_dir():
                 continue
-            kept: str | None = "it does not say why it was retired"
+            kept: str | None = "the reason for retiring it is not recorded"
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files) and _is_of_present_cluster(directory, path, files):
                 kept = None if held is None else _ONLY_COPY
@@ -83,10 +86,13 @@ def _kept_if_replaced(path: Path, one: Retired, files: Files) -> Retired:
 
 
 def remove_retired(path: Path, name: str, files: Files) -> None:
-    """Delete a directory that `list_retired` has returned. May raise StorageFailed.
+    """Delete a directory that `list_retired` has returned.
 
-    It is renamed first, so that no part of it is taken for the whole; the next start removes what a
-    crash leaves.
+    The directory is renamed first, so that a part of it is never mistaken for complete data. The next
+    start removes what a crash leaves.
+
+    Raises:
+        StorageFailed: The disk failed.
     """
     doomed = path / INCOMING_NAME
     try:

@@ -67,7 +67,8 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
     log cannot contain a later one. Nothing is changed. Unreadable data is ignored, as a damaged log
     is a reason for a wipe.
 
-    May raise WouldLose.
+    Raises:
+        WouldLose: Going on would lose data.
     """
     known = max(_readable_ends(path, files), default=None)
     if known is not None and known >= recover_until:
@@ -86,7 +87,8 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     If a wipe was interrupted, or the node has received nothing since the last one, that wipe is
     continued, possibly with a later barrier.
 
-    May raise StorageFailed.
+    Raises:
+        StorageFailed: The disk failed.
     """
     try:
         begun = _interrupted_wipe(path, files)
@@ -315,7 +317,7 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
             f"{name} does not belong to the last wipe, whose data is {f'in {last}' if last else 'no longer there'}: entries that the "
             "node acknowledged in between would be lost",
             path=str(path),
-            hint="restore that one, or let the node catch up" if last else "let the node catch up",
+            hint="restore that directory, or let the node catch up" if last else "let the node catch up",
         )
     purged = read_marks(path / name, files).purged
     snapshots = path / name / SNAPSHOT_DIRECTORY
@@ -325,7 +327,7 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
         raise StorageError(message, path=str(path / name), hint="restore the directory sm/ that was in it")
     if purged.index > newest.last_log_id.index:
         raise StorageError(
-            f"its log begins after entry {purged.index}, and the snapshot that covers those before is missing",
+            f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing",
             path=str(path / name),
             hint="restore the snapshots that were in it",
         )

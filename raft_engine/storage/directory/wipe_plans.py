@@ -79,8 +79,10 @@ def holds_retired_data(directory: Path, files: Files) -> bool:
 
 
 def read_note(directory: Path, files: Files) -> Wipe | None:
-    """Return the description beside retired data; None: there is none, or it is invalid. May raise
-    OSError.
+    """Return the description beside retired data; None: there is none, or it is invalid.
+
+    Raises:
+        OSError: A system call failed.
     """
     with suppress(StorageError):
         return load_plan(directory / NOTE_NAME, Wipe, files) or load_plan(directory / WIPE_NAME, Wipe, files)

@@ -45,12 +45,10 @@ MEANS: Final = {
     Kind.LOST_VOTE: "the node has lost its vote: as a voter it could help to elect two leaders in one term",
     Kind.LOST_ENTRIES: "entries that the node acknowledged are lost or altered: as a voter it could help to elect a leader without them",
     Kind.REBUILDABLE: "vote and log are not affected: this part can be rebuilt",
-    Kind.NEWER_FORMAT: "a later version of the program wrote this; nothing is wrong with it",
-    Kind.UNREADABLE: "the operating system cannot read it: its state is unknown",
+    Kind.NEWER_FORMAT: "a later version of raft-engine wrote this file, which is not damaged",
+    Kind.UNREADABLE: "the operating system cannot read the file, so it was not checked",
 }
-_LOST_DATA: Final = (
-    "vote and log are not affected, but this node has no other copy of the data: it must come from another node"
-)
+_LOST_DATA: Final = "vote and log are not affected, but the data must come from another node: this node has no other copy"
 
 _BY_PART: Final = {
     Part.IDENTITY: Kind.LOST_VOTE,
@@ -71,7 +69,9 @@ def problem_of(error: StorageError, part: Part, kind: Kind | None = None) -> Rep
 def unreadable(error: OSError, part: Part, path: Path) -> Report:
     """Return the report of a file that the operating system cannot read. A missing file is lost."""
     kind = _BY_PART[part] if isinstance(error, FileNotFoundError) else Kind.UNREADABLE
-    return _problem(f"cannot be read: {error.strerror or error}", part, kind, str(error.filename or path), None, None)
+    return _problem(
+        f"the file cannot be read: {error.strerror or error}", part, kind, str(error.filename or path), None, None
+    )
 
 
 def _problem(message: str, part: Part, kind: Kind, path: str, offset: int | None, record: int | None) -> Report:

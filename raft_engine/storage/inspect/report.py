@@ -203,18 +203,20 @@ class _Inspection:
         status = self._path.stat()
         if stat.S_IMODE(status.st_mode) & 0o077:
             self.notes.append(
-                f"other users can access it (mode {stat.S_IMODE(status.st_mode):04o}); the next start removes their access"
+                f"other users can access the directory (mode {stat.S_IMODE(status.st_mode):04o}); the next start removes their access"
             )
         if status.st_uid != os.geteuid():
-            self.notes.append(f"it belongs to user {status.st_uid}; a node that runs as another user refuses to start")
+            self.notes.append(
+                f"the directory belongs to user {status.st_uid}; a node that runs as another user refuses to start"
+            )
         for name in PLAN_NAMES:
             if not self._is_retired and (self._path / name).exists():
                 self.notes.append(
-                    f"{name}: a wipe or its undo was interrupted; the next start, or repeating it, finishes it"
+                    f"{name}: a wipe or its undo was interrupted (the next start finishes it, and so does repeating the command)"
                 )
         if (self._path / REPLACEMENT_NAME).exists():
             self.notes.append(
-                f"{REPLACEMENT_NAME}: the data was being replaced; the next start, or repeating it, finishes it"
+                f"{REPLACEMENT_NAME}: the data was being replaced (the next start finishes it, and so does repeating the command)"
             )
         elif (self._path / INCOMING_NAME).exists():
             self.notes.append(f"{INCOMING_NAME}: a new cluster's data was not completed; the next start removes it")
@@ -374,11 +376,11 @@ class _Inspection:
             )
         is_foreign = identity is not None and cluster_id and identity.cluster_id not in {"", cluster_id}
         if is_foreign and self._is_unknown_member():
-            message = f"it is of another cluster than the data in this directory, which is of cluster {cluster_id[:8]}"
+            message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
             self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
         elif is_foreign:
             del report["applied"]  # of another history
-            error = Damaged(f"it holds the data of cluster {cluster_id[:8]}", path=str(directory))
+            error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
             return False
         if note.differs:
@@ -540,7 +542,7 @@ class _Inspection:
         if found == right and read_table(self._files, sealed.path, found) is not None:
             return "valid"
         self.notes.append(
-            f"{index_path(sealed.path).name}: it does not match its segment; remove it while the node is stopped, "
+            f"{index_path(sealed.path).name} does not match its segment; remove it while the node is stopped, "
             "and the next start rebuilds it"
         )
         return "wrong"

@@ -79,14 +79,14 @@ def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> Non
     """
     newest = int(paths[-1].stem) if paths else 0
     if newest != marks.newest:
-        found = f"the newest one there begins with {newest}" if paths else "there is none"
+        found = f"the newest segment found begins with entry {newest}" if paths else "there is none"
         raise Damaged(
             f"the log segment that begins with entry {marks.newest} is missing: {found}", path=str(directory), hint=LOST_HINT
         )
     if paths and int(paths[0].stem) > marks.purged.index + 1:
         raise Damaged(
-            f"log segments are missing: the log must go on after entry {marks.purged.index}, "
-            f"the first one there begins with {int(paths[0].stem)}",
+            f"log segments are missing: the log must continue after entry {marks.purged.index}, "
+            f"but the first segment found begins with entry {int(paths[0].stem)}",
             path=str(directory),
             hint=LOST_HINT,
         )
@@ -95,7 +95,10 @@ def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> Non
 def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
     """Return a segment's header and the size of its file.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     descriptor = files.open(path, write=False)
     try:
@@ -118,11 +121,12 @@ def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
 def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) -> None:
     """Check that a segment follows the entry `last` (None: it is the first one).
 
-    May raise Damaged.
+    Raises:
+        Damaged: The stored data is corrupt.
     """
     if header.first_index != int(path.stem) or (last is not None and header.previous != last):
         raise Damaged(
-            f"this log segment follows {header.previous}, the one before ends with {last}: one is missing or misplaced",
+            f"a log segment is missing or misplaced: this segment follows {header.previous}, but the previous one ends with {last}",
             path=str(path),
             offset=0,
             hint=LOST_HINT,
@@ -149,7 +153,9 @@ def load_segment(
     problem = scan.problem
     is_short = is_newest and scan.last.index < marks.durable
     if is_short and problem is None:
-        problem = Problem("it was durable and is missing", scan.end, LogIndex(scan.last.index + 1), is_rot=True)
+        problem = Problem(
+            "it is missing, although it was synced to disk", scan.end, LogIndex(scan.last.index + 1), is_rot=True
+        )
     if problem is not None and (problem.is_rot or is_short or not is_newest):
         raise Damaged(
             f"entry {problem.index}: {problem.reason}",
@@ -164,7 +170,8 @@ def load_segment(
 def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: Path) -> None:
     """Check that the log reaches its purge mark, and that the entry there is the purged one.
 
-    May raise Damaged.
+    Raises:
+        Damaged: The stored data is corrupt.
     """
     purged = marks.purged
     if last.index < purged.index:

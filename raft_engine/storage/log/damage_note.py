@@ -70,7 +70,10 @@ def decode_note(data: bytes, path: str) -> DamageNote:
 def load_note(directory: Path, files: Files) -> DamageNote | None:
     """Return the record in a log's directory; None: there is none.
 
-    May raise Damaged, NewerFormat or OSError.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     path = directory / NOTE_NAME
     return decode_note(files.read_whole(path), str(path)) if files.exists(path) else None

@@ -119,7 +119,9 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     """Return the header at the beginning of a segment.
 
-    May raise Damaged or NewerFormat.
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
         raise Damaged("the log segment is shorter than its header", path=path, offset=0, hint=REBUILD_NODE_HINT)

@@ -174,7 +174,7 @@ def _read(files: Files, segment: Path, offset: int, count: int) -> bytes:
     except FileNotFoundError:
         return b""
     except OSError as error:
-        _logger.warning("the index beside %s cannot be read, the segment is read instead: %s", segment, error)
+        _logger.warning("the index of %s cannot be read, so the segment is read instead: %s", segment, error)
         return b""
 
 

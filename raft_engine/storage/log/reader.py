@@ -70,7 +70,9 @@ class SegmentReader:
         Args:
             go_on: called before each segment; returns whether to continue.
 
-        May raise Damaged or StorageFailed.
+        Raises:
+            Damaged: The stored data is corrupt.
+            StorageFailed: The disk failed.
         """
         with self.lock:
             sealed = [
@@ -110,8 +112,11 @@ class SegmentReader:
             yield
 
     def reactivate(self, segment: Segment) -> SegmentIndex:
-        """Make a full segment the active one, and return its former index. May raise Damaged or
-        OSError.
+        """Make a full segment the active one, and return its former index.
+
+        Raises:
+            Damaged: The stored data is corrupt.
+            OSError: A system call failed.
         """
         table = self._table_of(segment)
         with self.lock:

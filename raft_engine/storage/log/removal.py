@@ -23,7 +23,11 @@ _logger = logging.getLogger("raft_engine.storage")
 
 
 def remove_segment(files: Files, path: Path) -> None:
-    """Remove a segment and its index. May raise OSError."""
+    """Remove a segment and its index.
+
+    Raises:
+        OSError: A system call failed.
+    """
     files.unlink(path)
     if files.exists(index_path(path)):
         files.unlink(index_path(path))

@@ -190,7 +190,11 @@ class SegmentLog:
     def verify(self) -> None:
         """Verify the full segments that exceeded the budget of the start.
 
-        May be called in any thread at any time. May raise Damaged or StorageFailed.
+        May be called in any thread at any time.
+
+        Raises:
+            Damaged: The stored data is corrupt.
+            StorageFailed: The disk failed.
         """
         self._reader.verify()
 

@@ -30,7 +30,8 @@ class Verification:
         verify: Does the work; calls its argument before each segment and continues if it returns
             true.
 
-    May raise RaftError.
+    Raises:
+        RaftError: The engine has stopped, or refused the request.
     """
 
     def __init__(self, verify: Callable[[Callable[[], bool]], None]) -> None:
@@ -85,7 +86,8 @@ def verify_segment(files: Files, segment: Path, index: SegmentIndex) -> None:
 def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
     """Read a whole segment and return whether no byte has changed since its index was written.
 
-    May raise OSError.
+    Raises:
+        OSError: A system call failed.
     """
     descriptor = files.open(segment, write=False)
     try:
