@@ -170,24 +170,25 @@ class CopiedDirectory:
         """Ask the other voters. If their answers suffice, ask again and claim the node's place:
         from then on they refuse the directory that was copied.
         """
-        seen = raft.metrics()
-        if not voters_to_ask(self.me, self.known(seen), {}):
-            if await self._is_alone():
-                return self.judge(seen, {})
-            members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
-            return Verdict(waits_for=f"an operator: this copy does not know the membership of node {members}")
-        verdict = self.judge(seen, await self._answers(seen, None))
-        if verdict.hard_state is not None:
+        for claims in (None, self._data_dir.identity.boots[0]):
             seen = raft.metrics()
-            verdict = self.judge(seen, await self._answers(seen, self._data_dir.identity.boots[0]))
+            known, answers = self.known(seen), await self._answers(seen, claims)
+            if not (voters_to_ask(self.me, known, {}) or voters_to_ask(self.me, known, answers)):
+                if claims is None and await self._is_alone():
+                    return self.judge(seen, {})
+                members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
+                return Verdict(waits_for=f"an operator: this copy does not know the membership of node {members}")
+            verdict = self.judge(seen, answers)
+            if verdict.hard_state is None:
+                break
         return verdict
 
     async def _answers(self, seen: RaftMetrics, claims: Boot | None) -> dict[PeerId, Recollection]:
         """Ask each voter of every known configuration once, and return the answers. A claim also goes
         to the learners, because they may become voters later.
 
-        A wiped log knows only the initial members, and all of them may have been replaced since. So
-        the peers that this node has met are asked too, only to learn who the voters are.
+        A node with a wiped log knows at most the initial members, and all of them may have been replaced
+        since. So the peers that this node has met are asked too, only to learn who the voters are.
         """
         known = self.known(seen)
         met = {peer.peer: peer.address for peer in self._data_dir.identity.known if peer.address}

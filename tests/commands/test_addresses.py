@@ -22,7 +22,7 @@ def test_a_free_address_is_nothing_to_speak_of():
 def test_a_taken_port_is_named_with_its_setting():
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        assert why_not("listen.raft", address).startswith(f"listen.raft {address} is taken; ")
+        assert why_not("listen.raft", address).startswith(f"listen.raft {address} is in use; ")
     assert why_not("listen.raft", address) is None
 
 
