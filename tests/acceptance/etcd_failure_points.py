@@ -64,7 +64,8 @@ MEANWHILE = ("nothing", "started-by-hand", "voter-dies", "members-return", "memb
 """In `members-visit` the members return, a command sees them, and they go off again."""
 THEN = ("again", "resume", "abort", "fix")
 _COMMANDS_MAX = 8
-_PORTS = threading.Lock()
+_PORTS, _QUEUE = threading.Lock(), threading.Lock()
+_FOLDERS: set[Path] = set()
 _MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 _SH = """\
 #!/bin/sh
@@ -406,14 +407,16 @@ def _is_a_point_of_its_own(case: Case) -> bool:
 
 
 def _in_a_folder(work, *arguments):
-    """On an overloaded machine only two jobs work, as the idle members of more would take all their CPU time."""
-    while not threading.current_thread().name.endswith(("_0", "_1")) and os.getloadavg()[0] > 8 * os.cpu_count():
-        time.sleep(5)
-    folder = Path(tempfile.mkdtemp(prefix="etcd-points-", dir=_MEMORY))
+    """On an overloaded machine only three jobs work, as the idle members of more would take all their CPU time."""
+    with _QUEUE:
+        while len(_FOLDERS) >= 3 and os.getloadavg()[0] > 6 * os.cpu_count():
+            time.sleep(1)
+        _FOLDERS.add(folder := Path(tempfile.mkdtemp(prefix="etcd-points-", dir=_MEMORY)))
     try:
         return work(folder, *arguments)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
+        _FOLDERS.remove(folder)
 
 
 def _passes(case: Case) -> bool:
