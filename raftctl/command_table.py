@@ -15,7 +15,7 @@ from raftctl.advice import FILE, NODE, Advice, Command, Hint, N, Placeholder
 
 class Listed(enum.Enum):
     """How a command appears in the help of its group. All commands work, and are in the
-    reference. The Tab key offers those that help lists. `raftctl --help` has at most 36 lines.
+    reference. The Tab key offers those that help lists. `raftctl --help` fits on a screen of 24 lines.
     """
 
     WITH_SUMMARY = enum.auto()
@@ -66,6 +66,7 @@ class Entry(NamedTuple):
         listed: How the help of its group shows the command.
         default: The command of a group that is meant if the next word names none.
         example: The arguments of the example in the help.
+        uses: Further examples: the arguments, by the words that introduce them.
         is_local: The command, or every command of the group, reaches no cluster or names its context
             itself. Advice then does not repeat `-c` or `-e`.
         explains: `raftctl explain` offers the command.
@@ -79,6 +80,7 @@ class Entry(NamedTuple):
     listed: Listed = Listed.WITH_SUMMARY
     default: str = ""
     example: str = ""
+    uses: Mapping[str, str] = {}
     is_local: bool = False
     explains: bool = False
     needs: Needs = Needs.NOTHING
@@ -101,7 +103,7 @@ _OF_SNAPSHOTS: Final = Advice(
 # fmt: off
 _MAIN: Final = {
     "trigger": Entry(
-        summary="Start an election, a snapshot or a transfer of leadership.",
+        summary="Trigger an election, snapshot, purge or leader transfer.",
         etcd=Works("Transfer leadership, or check the leader's quorum."),
     ),
     "purge-log": Entry(
@@ -110,7 +112,7 @@ _MAIN: Final = {
     ),
     "rejoin-node": Entry(
         "rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes.", example="3 --dry-run",
-        explains=True, needs=Needs.REJOIN | Needs.LOCK,
+        uses={"In a script": "3 --yes --confirm CLUSTER -o json"}, explains=True, needs=Needs.REJOIN | Needs.LOCK,
         etcd=Works(
             "Rebuild a member that is dead, corrupt or lost its data.\n\nIts old id is removed, its directory emptied, "
             "and it is added again. At the end the data of all members is compared.",
@@ -123,6 +125,7 @@ _MAIN: Final = {
     ),
     "elect": Entry(
         "trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
+        uses={"To replace a working leader": "--node 2 --force", "In a script": "--node 2 --force --yes --confirm CLUSTER"},
         instead=Advice("name the next leader", Command("transfer-leader", to=N)),
     ),
     "heartbeat": Entry(
@@ -132,7 +135,7 @@ _MAIN: Final = {
     "snapshot": Entry(
         "trigger.snapshot", "Build a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
         etcd=Works("Save a snapshot to a file."),
-        instead=Advice("etcd makes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
+        instead=Advice("etcd takes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
     ),
     "snapshot list": Entry("snapshots.list_snapshots"),
     "snapshot save": Entry(
@@ -140,7 +143,7 @@ _MAIN: Final = {
         etcd=Works(
             "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: raftctl "
             "backup restore FILE",
-            options={"node": "Member that makes it; default: the follower that is least behind."},
+            options={"node": "Member that takes the snapshot; default: the follower that lags least."},
         ),
     ),
     "transfer-leader": Entry(
@@ -166,10 +169,10 @@ _OBSERVE: Final = {
         "status.nodes", "List the nodes and their addresses.", Listed.NEVER, example="-o name",
         etcd=Works("List the members with their addresses; with -o wide also their ids.", "-o wide"),
     ),
-    "health": Entry("status.health", "Check the health of the cluster.", example="--wait --timeout 2m", etcd=Works()),
+    "health": Entry("status.health", "Check the health of the cluster.", Listed.BY_NAME, example="--wait --timeout 2m", etcd=Works()),
     "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each.", etcd=Works(reads_quota=True)),
     "top": Entry(
-        "top.top", "Show write rate, lag and events, refreshed continuously.", example="--interval 500ms --count 3",
+        "top.top", "Show write rate, lag and events, refreshed continuously.", Listed.BY_NAME, example="--interval 500ms --count 3",
         etcd=Works(),
     ),
     "watch": Entry(
@@ -193,7 +196,7 @@ _OBSERVE: Final = {
         "verify.digest",
         etcd=Works(
             "Check that all members hold the same data.\n\nCompares etcd's own hash at one revision; every member reads "
-            "its whole store. Exit code: 0 equal, 14 different, 10 a member did not answer.",
+            "its whole store. The exit code is 0 if the data is equal, 14 if not, and 10 if a member did not answer.",
             options={"at": "Revision; default: the present one."},
         ),
     ),
@@ -209,7 +212,7 @@ _OPERATE: Final = {
     "member add": Entry(
         "member.add", example="10.0.0.4 10.0.0.5 --voter", explains=True, needs=Needs.LEADER | Needs.SETTLED,
         etcd=Works(
-            "Add a member as a learner.\n\nStart it afterwards, with the options that are printed; then: raftctl member "
+            "Add a member as a learner.\n\nThen start it with the printed options, and run: raftctl member "
             "promote NODE",
             "cp4=https://10.0.0.4:2380", options={"member": "Name and peer URL of the new member.", "voter": None},
             metavars=_MEMBER,
@@ -249,21 +252,21 @@ _OPERATE: Final = {
         "maintenance.rolling_restart", "Restart all nodes one at a time, the leader last.", example="--dry-run",
         explains=True, needs=Needs.LOCK,
         etcd=Works(
-            "Restart all members one at a time, the leader last.\n\nThe next one is restarted once the previous one is "
+            "Restart all members one at a time, the leader last.\n\nA member is restarted only after the previous one is "
             "back.",
             "--dry-run", options={"only": "Only this member; repeatable.", "driver": _DRIVER},
         ),
     ),
     "drain": Entry(
-        "maintenance.drain", "Move leadership off a node, and keep it from campaigning.", example="3 --dry-run",
+        "maintenance.drain", "Move leadership off a node, and keep it from campaigning.", Listed.BY_NAME, example="3 --dry-run",
         explains=True, needs=Needs.LEADER | Needs.LOCK,
         etcd=Works(
-            "Move leadership off a member.\n\nNothing keeps it from leading again, so stop it soon.", "cp3 --yes",
+            "Move leadership off a member.\n\netcd may elect it again, so stop it soon.", "cp3 --yes",
             options={"node": _NODE, "undo": None},
         ),
     ),
     "kv": Entry(
-        summary="Read and write the bundled key-value store.", instead="etcdctl get, put and del, also with --prefix",
+        summary="Read and write the bundled key-value store.", listed=Listed.BY_NAME, instead="etcdctl get, put and del, also with --prefix",
     ),
     "kv get": Entry("kv.get", example="greeting"),
     "kv put": Entry("kv.put", example="greeting hello"),
@@ -278,15 +281,15 @@ _OPERATE: Final = {
     "backup save": Entry(
         "backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
         etcd=Works(
-            "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum it saves what one member has.",
+            "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum, the data of one member is saved.",
             "/backups/ --keep 7",
-            options={"node": "Member that makes it; default: the follower that is least behind.", "stale": None, "skip_damaged": None},
+            options={"node": "Member that takes the snapshot; default: the follower that lags least.", "stale": None, "skip_damaged": None},
         ),
     ),
     "backup verify": Entry(
         "backup.verify", example="orders-20261218T140007Z-18204.raftbackup", is_local=True,
         etcd=Works(
-            "Check the hash of a snapshot. Needs no cluster.\n\nExit code: 0 intact, 14 damaged.", "/backups/cp.db",
+            "Check the hash of a snapshot. Needs no cluster.\n\nThe exit code is 0 if it is intact, and 14 if it is damaged.", "/backups/cp.db",
             options={"record": None},
         ),
     ),
@@ -303,18 +306,18 @@ _OPERATE: Final = {
             "/backups/cp.db --dry-run",
             options={
                 "file": "Snapshot, or a copy of a member's database.",
-                "member": "Restore only these; repeatable. At a new place: NAME=PEER-URL,CLIENT-URL.",
+                "member": "Restore only this member; repeatable. At a new address: NAME=PEER-URL,CLIENT-URL.",
                 "from_survivor": "Without a quorum: restore the data of the best member that answers.", "driver": _DRIVER,
-                "etcdutl": "The program; default: that on PATH.",
+                "etcdutl": "Path of etcdutl; default: the one on PATH.",
                 "bump_revision": "Add this to the highest known revision; default: 1000000000.",
             },
             metavars={"URL": "NAME"},
         ),
     ),
-    "recover": Entry(summary="Recover a cluster that lost its majority."),
+    "recover": Entry(summary="Recover a cluster that lost its majority.", listed=Listed.BY_NAME),
     "recover plan": Entry("recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
     "recover finish": Entry("recover.finish", example="plan.json --add https://10.0.0.2:9101"),
-    "runs": Entry(summary="List, resume or undo runs of runbooks."),
+    "runs": Entry(summary="Resume or roll back an interrupted operation.", listed=Listed.BY_NAME),
     "runs list": Entry("runs.list_runs", is_local=True, etcd=Works()),
     "runs show": Entry("runs.show", example="20261124T141030Z-rejoin-node-3-1d2d", is_local=True, etcd=Works()),
     "runs resume": Entry("runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
@@ -374,8 +377,8 @@ _SET_UP: Final = {
     "cluster": Entry(summary="Write the files for the machines of a secure cluster.", is_local=True),
     "cluster new": Entry("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3"),
     "init": Entry(
-        "cluster_setup.init", "Form a new cluster from its first members.",
-        instead="members form a cluster by their options: --initial-cluster, --initial-cluster-state new",
+        "cluster_setup.init", "Form a new cluster from its first members.", Listed.BY_NAME,
+        instead="start the members with --initial-cluster and --initial-cluster-state new",
     ),
     "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),
     "context list": Entry("context.list_contexts", etcd=Works()),
@@ -416,7 +419,7 @@ _SET_UP: Final = {
         "version.version", "Print the version of raftctl.", Listed.BY_NAME, example="-o json", is_local=True, etcd=Works(),
     ),
     "help": Entry(
-        summary="Show help for a command, or the common options.", listed=Listed.BY_NAME, is_local=True, etcd=Works(),
+        summary="Show help for a command or a topic.", listed=Listed.BY_NAME, is_local=True, etcd=Works(),
     ),
 }
 # fmt: on

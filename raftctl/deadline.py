@@ -111,7 +111,9 @@ class TimeoutMeaning(NamedTuple):
     def help(self) -> str:
         """For `--help` of the command."""
         return (
-            "Has no effect here." if self.seconds is None else f"{self.what}; default {_shown(self.seconds)}, 0: try once."
+            "Has no effect here."
+            if self.seconds is None
+            else f"{self.what} (default {_shown(self.seconds)}; with 0, try once)."
         )
 
 

@@ -177,15 +177,27 @@ _TRANSIENT: Final = (UNKNOWN_OUTCOMES - {"unclear_answer"}) | {
 
 
 def without_passwords(text: str) -> str:
-    """Return `text` without what stands before the @ of a URL."""
+    """Return `text` without the user names and passwords of its URLs."""
     if "@" not in text or ":/" not in text:
         return text
     return re.sub(r"(:/+)[^/\s@]*@", r"\1…@", text)
 
 
+def with_reasons(summary: str, reasons: Sequence[str]) -> str:
+    """Return a message on one line."""
+    return f"{summary}: {'; '.join(reasons)}" if reasons else summary
+
+
 class CtlError(Exception):
-    """An error that the user can act on. `code` is stable snake_case, `hint` says what to do
-    next.
+    """An error that the user can act on.
+
+    Args:
+        code: A stable name in snake case.
+        message: What failed, and where.
+        reasons: Several causes, which a person reads on one line each. `message` and JSON have them after a colon.
+        unchanged: The failed request changed nothing. The output says so, because only the session
+            knows whether an earlier request of the command changed something.
+        hint: What to do next.
     """
 
     def __init__(
@@ -193,16 +205,18 @@ class CtlError(Exception):
         code: str,
         message: str,
         *,
+        reasons: Sequence[str] = (),
+        unchanged: bool = False,
         hint: Hint = "",
         rule_ids: Sequence[str] = (),
         status: int | None = None,
         leader: tuple[int, str | None] | None = None,
         measured: Mapping[str, object] | None = None,
     ) -> None:
-        message = without_passwords(message)
-        super().__init__(message)
+        self.summary, self.reasons = without_passwords(message), tuple(map(without_passwords, reasons))
+        super().__init__(self.message)
         self.code = code
-        self.message = message
+        self.unchanged = unchanged
         self._hint = Advice(hint)
         self.rule_ids = tuple(rule_ids)
         self.status = status
@@ -210,6 +224,15 @@ class CtlError(Exception):
         self.measured = dict(measured or {})
         self.fields: dict[str, object] = {}
         """Further fields of the JSON document, such as the id of a run."""
+
+    @property
+    def message(self) -> str:
+        """The summary and the reasons on one line."""
+        return with_reasons(self.summary, self.reasons)
+
+    @message.setter
+    def message(self, text: str) -> None:
+        self.summary, self.reasons = text, ()
 
     @property
     def hint(self) -> Advice:

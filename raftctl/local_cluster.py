@@ -109,7 +109,7 @@ class Sandbox:
                 "not_found_here", f"there is no local cluster in {directory}", hint=Advice("to start one", Command("dev up"))
             ) from None
         except (OSError, msgspec.MsgspecError) as error:
-            raise CtlError("config", f"{path} cannot be read: {error}", hint=f"remove {directory} yourself") from error
+            raise CtlError("config", f"{path} cannot be read: {error}", hint=f"remove {directory} by hand") from error
         for number in sandbox.state.nodes:
             if not sandbox.running(number):
                 sandbox._adopted(number)
@@ -182,9 +182,10 @@ class Sandbox:
         if left:
             raise CtlError(
                 "config",
-                f"the nodes are stopped, but {self.directory} could not be removed completely: {'; '.join(left)}",
+                f"the nodes are stopped, but {self.directory} could not be removed completely",
+                reasons=left,
                 hint=Advice(
-                    "remove the cause (is something mounted there?), then repeat",
+                    "check whether something is mounted there, then repeat",
                     Command("dev down", purge=True, dir=self.directory),
                 ),
             )
@@ -236,7 +237,7 @@ class Sandbox:
     def stop(self, number: int) -> bool:
         """Stop the process of a node with SIGTERM, then with SIGKILL.
 
-        Returns: whether it ended by itself.
+        Returns: Whether SIGTERM was enough.
         """
         in_order = True
         if not self.running(number):
@@ -288,13 +289,15 @@ class Sandbox:
         """Check that the processes of the nodes run.
 
         Raises:
-            CtlError: A process has ended, with the end of its log. `numbers` None: check all.
+            CtlError: A process has exited. The message has the end of its log. `numbers` None: check all.
         """
         for number in self.state.nodes if numbers is None else numbers:
             if not self.running(number) and not self._adopted(number):
                 tail = self.log_path(number).read_text("utf-8", "replace").strip().splitlines()[-3:]
                 raise CtlError(
-                    "unreachable", f"node {number} ended: {' | '.join(tail)}", hint=f"its log is {self.log_path(number)}"
+                    "unreachable",
+                    f"node {number} has exited: {' | '.join(tail)}",
+                    hint=f"its log is {self.log_path(number)}",
                 )
 
     def all_listen(self) -> bool:
@@ -323,7 +326,7 @@ class Sandbox:
 
     @property
     def client_files(self) -> tuple[Path, Path, Path] | None:
-        """The authority, certificate and key of the client; None: without TLS."""
+        """The CA, certificate and key of the client; None: without TLS."""
         if not self.state.tls:
             return None
         return self._certificates / "ca.crt", self._certificates / f"{_CLIENT}.crt", self._certificates / f"{_CLIENT}.key"

@@ -45,17 +45,18 @@ _ELECTIONS: Final = 10
 than once.
 """
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
-CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
+CREDENTIALS_HINT: Final = "pass a token with --token-file, or a certificate with --cert and --key"
 _UNKNOWN_CREDENTIAL: Final = Advice(
     CREDENTIALS_HINT,
-    "a new credential works once the nodes have the tokens file; in place of a revoked one, ask for another",
+    "a new token or certificate works only after the tokens file is copied to the nodes",
+    "if yours was revoked, ask the cluster's admin for a new one",
 )
 _ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
 
 
 class TypedNode(str):
-    """A node as it was typed. The parser leaves it so, as only the session knows what the cluster
-    runs.
+    """A node as it was typed. The parser does not convert it, because only the session knows
+    whether the cluster is etcd, whose members have names.
     """
 
     __slots__ = ()
@@ -160,7 +161,9 @@ class Session:
                 follow_members(name, self._first_seen, self.client.observe())
             except CtlError as error:
                 self.output.warn(
-                    f"the context keeps its endpoints: {error.message}; later", Command("context refresh", c=name)
+                    f"the endpoints of the context were not updated: {error.message}",
+                    "to update them later",
+                    Command("context refresh", c=name),
                 )
 
     def _fall_back_to_plaintext(self) -> None:
@@ -168,7 +171,7 @@ class Session:
         if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and speak_no_tls(settings.endpoints):
             without = ", and no token is sent" if settings.token is not None else ""
             self.output.warn(
-                f"the nodes speak no TLS, so http is used{without}; remove cacert, cert and key, or switch TLS on"
+                f"the nodes do not use TLS, so raftctl uses http{without}", "remove cacert, cert and key, or switch TLS on"
             )
             settings.use_plaintext()
 
@@ -194,7 +197,8 @@ class Session:
             ClusterIdentity(name, report=self.output.note).adopt(reached)
         elif reached and entry.cluster_id != leader.cluster_id:
             self.output.warn(
-                f'context {printable(name)} names the old cluster; write cluster-id = "{leader.cluster_id}" into {config_path()}'
+                f"context {printable(name)} still names the old cluster",
+                f'write cluster-id = "{leader.cluster_id}" into {config_path()}',
             )
 
     def client_of(self, endpoints: Sequence[str], tls: Tls | None = None) -> ClusterClient:
@@ -287,7 +291,7 @@ class Session:
         return observed
 
     def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
-        """Return a poll, or the one before it if the deadline has cut it short: that one says more."""
+        """Return the new poll, or the previous poll if the deadline cut the new one short."""
         if last is None or len(observed.statuses) > len(last.statuses):
             return observed
         is_late = self.deadline.is_over and len(observed.statuses) < len(last.statuses)
@@ -354,19 +358,19 @@ class Session:
             confirm(self.settings, self.output, tier, question, cluster)
 
     def show_error(self, error: CtlError) -> None:
-        """Print the error that ends the command. A refusal speaks of one request, and knows neither
-        the changes before it nor whether its hint can be followed now.
+        """Print the error that ends the command. A refusal is about one request. Only the session knows
+        the changes before that request, and whether the hint can be followed now.
         """
         judged = None
         if self.changes.has_changed:
-            error.message = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.message)
+            error.summary = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.summary)
         elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
             judged = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
             error.add_hint(
-                f"--endpoint leaves out the credentials of context {name}; to use them, add -c {name}", first=True
+                f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
             )
-        self.output.error(error, judged)
+        self.output.error(error, judged, after_change=self.changes.has_changed)
 
     def close(self) -> None:
         if "client" in self.__dict__:
@@ -375,9 +379,7 @@ class Session:
 
 def _of_engine(client: ClusterClient) -> EngineClient:
     if not isinstance(client, HttpClusterClient):
-        raise CtlError(
-            "not_supported", "etcd has no counterpart of this request", hint=Command("", engine="etcd", help=True)
-        )
+        raise CtlError("not_supported", "etcd does not support this request", hint=Command("", engine="etcd", help=True))
     return client
 
 

@@ -54,7 +54,7 @@ def ignore_all() -> None:
 
 
 def interrupt_on_sigterm() -> None:
-    """Treat SIGTERM like Ctrl-C, and ignore SIGHUP: a runbook is undone, and survives a closed
+    """Treat SIGTERM like Ctrl-C, and ignore SIGHUP: a runbook is rolled back, and survives a closed
     terminal.
     """
     _handle(signal.SIGTERM, interrupt)

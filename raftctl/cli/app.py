@@ -19,7 +19,7 @@ from raftctl.config.settings import Flags
 from raftctl.errors import usage
 from raftctl.session import Invocation
 
-TOPICS: Final = ("options", "exit-codes", "cli")
+TOPICS: Final = ("commands", "options", "exit-codes", "json", "cli")
 """The pages of `raftctl help` that describe no command."""
 _SETTINGS: Final = {"help_option_names": ["-h", "--help"], "max_content_width": 80}
 
@@ -132,11 +132,13 @@ def _help(
     command: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[COMMAND...]", help="A command, options, exit-codes, or cli: everything.", autocompletion=_complete_help
+            metavar="[COMMAND...]",
+            help="A command, or a topic: commands, options, exit-codes, json, or cli for everything.",
+            autocompletion=_complete_help,
         ),
     ] = None,
 ) -> None:
-    """Show help for a command, or the common options."""
+    """Show help for a command or a topic."""
     words, context = command or [], typer_context.find_root()
     if words == ["cli"]:
         page = reference(whole_tree(), context)

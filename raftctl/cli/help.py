@@ -45,6 +45,23 @@ _WORDS: Final = "raftctl.words"
 _SHORT_HELP: Final = 200
 """Characters of a command's short help; Typer cuts it at 45."""
 
+_JSON_PAGE: Final = """\
+With -o json, a result is one document on standard output:
+  schema, kind   "raftctl/v1", and the kind of document
+  context        the context that was used, or null
+  observed_at    the time, in UTC
+  data           the result; with -o jsonl, each item is a document on one line
+  warnings       a list of texts
+
+An error is a document of the kind "error" on standard error:
+  exit_code      as in: raftctl help exit-codes
+  code           a stable name to branch on
+  rule_ids       the checks that failed
+  message, hint  text for people, which may change in any release
+  hint_commands  the commands in the hint, as argument lists
+
+Without a terminal, a change that asks a question needs --yes.
+A dangerous change also needs --confirm CLUSTER."""
 Rows = list[tuple[str, str]]
 
 
@@ -112,28 +129,40 @@ class Group(TyperGroup):
         return super().get_short_help_str(limit)
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        if not _write_text(ctx, formatter):
+        if _path(ctx) and not _write_text(ctx, formatter):  # the program's own help needs every line of the screen
             super().format_help_text(ctx, formatter)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
         return _offered(self, ctx, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        path, is_etcd = _path(ctx), is_for_etcd(ctx)
-        paths = _listed(ctx, Listed.WITH_SUMMARY, *[Listed.ON_ETCD] * is_etcd)
-        width = max(map(len, paths), default=0)
-        for panel in (*PANELS, None):
-            rows = [
-                (name.ljust(width), _short_help(one, self.get_command(ctx, name), is_etcd=is_etcd))
-                for name, one in paths.items()
-                if panel_of(one) == panel
-            ]
-            _write_section(formatter, panel or "Commands", rows)
-        if path:
+        _write_commands(self, ctx, formatter, Listed.WITH_SUMMARY)
+        if _path(ctx):
             _write_parameters(self, ctx, formatter)
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         _write_footer(ctx, formatter)
+
+
+def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None:
+    """Write the commands by panel: those listed in one of these ways with a summary, the others by name."""
+    is_etcd = is_for_etcd(ctx)
+    paths = _listed(ctx, *ways, *[Listed.ON_ETCD] * is_etcd)
+    width = max(map(len, paths), default=0)
+    formatter.write_paragraph()
+    for panel in (*PANELS, None):
+        names = [name for name, one in paths.items() if panel_of(one) == panel]
+        if names:
+            formatter.write_heading(panel or "Commands")
+            with formatter.indentation():
+                formatter.write_dl(
+                    [
+                        (name.ljust(width), _short_help(paths[name], group.get_command(ctx, name), is_etcd=is_etcd))
+                        for name in names
+                    ]
+                )
+        if more := [one for one in _listed(ctx, Listed.BY_NAME) if panel_of(one) == panel and one not in paths]:
+            formatter.write(folded(f"  also: {', '.join(more)}", formatter.width, " " * len("  also: ")) + "\n")
 
 
 def _offered(command: Any, ctx: Any, items: list[Any]) -> list[Any]:
@@ -263,22 +292,26 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
     example = example_of(path, on_etcd=is_for_etcd(ctx))
     lines = [f"Example: {example}"] if example else []
     if path:
+        uses = {} if path.startswith("explain ") or not example else COMMANDS[path].uses
+        lines += [f"{purpose}: raftctl {path} {arguments}" for purpose, arguments in uses.items()]
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:
-        lines.append("Help: raftctl help COMMAND, options, exit-codes or cli (everything)")
+        lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")
         if is_for_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
-    formatter.write_paragraph()
-    if more := _listed(ctx, Listed.BY_NAME):
-        formatter.write(folded(f"More: {', '.join(more)}", formatter.width, " " * len("More: ")) + "\n")
-    for line in lines:
-        formatter.write(f"{line}\n")
+    if path or len(lines) == 1:
+        formatter.write_paragraph()
+    formatter.write("".join(f"{line}\n" for line in lines))
 
 
 def topic_page(topic: str, root: Any, ctx: Any) -> str:
-    """Return the page `options` or `exit-codes`."""
+    """Return the page `commands`, `options`, `exit-codes` or `json`."""
     formatter = ctx.make_formatter()
-    if topic == "options":
+    if topic == "json":
+        return _JSON_PAGE
+    if topic == "commands":
+        _write_commands(root, ctx, formatter, Listed.WITH_SUMMARY, Listed.BY_NAME)
+    elif topic == "options":
         formatter.write("Every command accepts these options, before or after its name.\n")
         rows = [
             record for one in root.get_params(ctx) if _is_common(one) and (record := one.get_help_record(ctx)) is not None

@@ -55,7 +55,7 @@ def send_to_node(
         if method != "GET" and reply.status >= 500:
             return reply  # its outcome may be unknown
         named["connection"] = "close"  # a balancer of connections chooses anew for the next one
-    raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}; nothing was changed", hint=_HINT)
+    raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}", unchanged=True, hint=_HINT)
 
 
 def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
@@ -87,8 +87,8 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
     while not search.is_balancer and search.next(str(node)) is not None:
         pass
     if search.is_balancer:
-        message = f"{url} leads to several nodes, and those before 0.3 do not refuse what is for node {node}"
-        raise CtlError("other_node", f"{message}; nothing was changed", hint=_HINT)
+        message = f"{url} leads to several nodes, and a node older than 0.3 might carry out the change that is meant for node {node}"
+        raise CtlError("other_node", message, unchanged=True, hint=_HINT)
 
 
 class Search:

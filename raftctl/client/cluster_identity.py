@@ -123,7 +123,9 @@ class ClusterIdentity:
                 f"context {printable(self._context)} now belongs to cluster {printable(newest.cluster)} (id {self.id})"
             )
             if self._known.lost:
-                self._report(Advice(f"it began empty, without the data of cluster {self._known.lost[:8]}", see("doctor")))
+                self._report(
+                    Advice(f"this cluster began empty, without the data of cluster {self._known.lost[:8]}", see("doctor"))
+                )
 
     @property
     def former_members(self) -> Mapping[str, int]:

@@ -19,13 +19,13 @@ from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
 from raftctl.client.transport import (
-    NO_CONNECTION,
-    NO_HOST,
+    ConnectTimeoutError,
     NoReplyError,
     NotSentError,
     ProxyRefusedError,
     StatusError,
     Transport,
+    UnknownHostError,
 )
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges, operator_and_host
 from raftctl.config.endpoint_url import ENDPOINT_HINT
@@ -141,7 +141,7 @@ class Http:
             reply = self._transport.send(
                 method, url, all_headers, body or b"", connect_timeout_s=connect_timeout_s, timeout_s=timeout_s, tls=tls
             )
-            seen.append(str(reply.status))
+            seen.append(f"{reply.status} in")
             answered(reply.status)
         return reply
 
@@ -163,13 +163,12 @@ class Http:
         try:
             yield seen
         except (NotSentError, NoReplyError) as error:
-            seen.append(f"{printable(str(error))},")
+            seen.append(f"{printable(str(error))}, after")
             raise
         finally:
             if self._verbose:
                 took_ms = (time.monotonic() - begun) * 1000
-                what = seen[0] if seen else "interrupted,"
-                sys.stderr.write(f"{method} {url} -> {what} {'after' if what.endswith(',') else 'in'} {took_ms:.0f} ms\n")
+                sys.stderr.write(f"{method} {url} -> {seen[0] if seen else 'interrupted, after'} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_OURS, **(headers or {})}
@@ -207,7 +206,7 @@ class Http:
             yield from self._transport.stream(
                 url, self._headers(url, headers), connect_timeout_s=self._request_timeout_s, silent_s=silent_s, tls=tls
             )
-            seen.append("the stream ended,")
+            seen.append("the stream ended, after")
 
     def close(self) -> None:
         """Close the kept connections."""
@@ -246,7 +245,7 @@ class Http:
             raise _translated(error, method, url, cut_by) from error
 
     def _reload_changed_files(self) -> None:
-        """A long command can outlive a certificate or an authority."""
+        """A long command can outlive a certificate or a CA."""
         stamps = stamps_of(self._tls)
         if stamps != self._stamps:
             with suppress(CtlError):  # they are being copied
@@ -265,27 +264,30 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    if cut_by is not None and (why.startswith(NO_CONNECTION) if isinstance(error, NotSentError) else method == "GET"):
-        return NoTimeLeftError(f"{url}: {why}, and no time was left for more", cut_by)
+    if cut_by is not None and (
+        isinstance(error, ConnectTimeoutError) if isinstance(error, NotSentError) else method == "GET"
+    ):
+        return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cut_by)
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)
     if isinstance(error, NotSentError):
-        hint = ENDPOINT_HINT if why.startswith(NO_HOST) else IS_IT_THERE
+        hint = ENDPOINT_HINT if isinstance(error, UnknownHostError) else IS_IT_THERE
         return CtlError("unreachable", f"{url}: {why}", hint=hint, measured={"cause": why})
     if method == "GET":
         return CtlError("unreachable", f"{url}: {why}", measured={"cause": why})
     message = f"{method} {url} was sent, but there was no reply: {why}"
-    return CtlError("reply_lost", message, hint=Advice("it may have been carried out", "check with", Command("status")))
+    return CtlError(
+        "reply_lost", message, hint=Advice("the change may have been carried out", "check with", Command("status"))
+    )
 
 
 def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
     """Return the error for nodes that all failed to answer. `silent`: reason and hint of each."""
-    parts = [reason for reason, _hint in silent]
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
     hint: Hint = Advice("are the nodes running? see", check_with)
     if Advice(ENDPOINT_HINT) in hints:
         hint = ENDPOINT_HINT
     elif not {NO_ADVICE, Advice(IS_IT_THERE)} & set(hints):
         hint = Advice(*hints)
-    return CtlError("unreachable", f"no node answers: {'; '.join(parts)}", hint=hint)
+    return CtlError("unreachable", "no node answers", reasons=[reason for reason, _hint in silent], hint=hint)

@@ -87,7 +87,7 @@ def require_explanation(reply: Reply, method: str, url: str) -> Reply:
     """
     if method == "GET" or reply.status < 500 or code_of(reply):
         return reply
-    message = f"{url} answered {method} with status {reply.status} and no explanation; it may have been carried out"
+    message = f"{url} answered {method} with status {reply.status} and no explanation; the change may have been carried out"
     raise CtlError("unclear_answer", message, hint=_CHECK_ENDPOINTS, status=reply.status)
 
 

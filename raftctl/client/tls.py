@@ -1,4 +1,4 @@
-"""TLS of requests: whom raftctl trusts, who it says it is, and why a handshake failed.
+"""TLS of requests: the CAs that raftctl trusts, its own certificate, and why a handshake failed.
 
 Source: docs/security.md (errors).
 """
@@ -30,7 +30,7 @@ _PROBE_TIMEOUT_S: Final = 2.0
 
 
 def context_of(files: Tls) -> ssl.SSLContext:
-    """Return what checks the nodes: the authorities of the system, or those in `cacert` alone.
+    """Return what checks the nodes: the CAs of the system, or those in `cacert` alone.
 
     Raises:
         CtlError: `config`, a file cannot be used.
@@ -45,11 +45,11 @@ def stamps_of(files: Tls) -> tuple[Stamp, ...]:
 
 
 def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, float]]:
-    """Return the certificates that should be renewed by now: what to call each, its file, its end.
+    """Return the name, the file and the expiry time of each certificate that is due for renewal.
 
     Args:
-        in_use: The subjects of the authorities that vouch for the nodes. If there is none of them
-            in `cacert`, its last authority to end counts.
+        in_use: The subjects of the CAs that vouch for the nodes. If `cacert` has none of them,
+            the CA in that file that expires last counts.
 
     Raises:
         CtlError: `config`, a file cannot be used.
@@ -65,7 +65,7 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
         by_end = sorted(own.authorities, key=lambda one: one.not_after)
         used = {one.subject: one for one in by_end if one.subject in in_use}
         for one in used.values() or by_end[-1:]:
-            what = f"the authority {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
+            what = f"the CA {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
             found.append((what, files.cacert, one))
     return [(what, file, one.not_after) for what, file, one in found if one.renewal_due < now]
 
@@ -73,8 +73,8 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
 def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlError | None:
     """Return what a failed request means if TLS is the reason, else None.
 
-    After TLS 1.3 a node looks at the certificate of its client when that has sent its request
-    already. If it refuses the certificate, it has not read the request.
+    With TLS 1.3 a node checks the client's certificate after the client has sent its request.
+    A node that refuses the certificate has not read the request.
     """
     cause = cause_of(error)
     place = host_and_port(url)
@@ -111,7 +111,9 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
     if found is not None and why.reason == "wrong_name":
         move = in_folder(Command("cert node", f"{found[1]}={host}", renew=True), folder)
         copy = Advice(f"if you have done that, copy node-{found[1]}.crt and node-{found[1]}.key to the node")
-        return Advice(Advice("use a name that it has"), f"if node {found[1]} has moved to {host}", move, copy)
+        return Advice(
+            Advice("use a host name that the certificate lists"), f"if node {found[1]} has moved to {host}", move, copy
+        )
     return NO_ADVICE
 
 
@@ -128,7 +130,7 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
     except NotSentError as error:
         why = explained(error, url, files)
         if why is None or isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError):  # closed without a reason
-            why = CtlError("unreachable", f"{url}: {error}", hint="it may speak no TLS")
+            why = CtlError("unreachable", f"{url}: {error}", hint="the server may not use TLS")
         raise why from error
     try:
         Transport(direct=files.direct).certificate_of(url, context, within_s)

@@ -28,16 +28,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NO_HOST: Final = "unknown host"
-"""Start of the message for an unknown host."""
-NO_CONNECTION: Final = "no connection in"
-"""Start of the message if there was no time to connect."""
 _KEEP_S: Final = 5.0
 """How long an idle connection is kept: far less than nodes and proxies keep it."""
 
 
 class NotSentError(Exception):
     """The request certainly did not arrive; the text says why."""
+
+
+class UnknownHostError(NotSentError):
+    """The name of the host cannot be resolved."""
+
+
+class ConnectTimeoutError(NotSentError):
+    """No connection was made in time."""
 
 
 class ProxyRefusedError(NotSentError):
@@ -194,7 +198,7 @@ class _Exchange(Generic[T]):
             with self._lock:
                 if not self._has_sent:
                     self.is_abandoned = True
-                    raise self._not_sent(no_connection(self._connect_timeout_s))
+                    raise self._not_sent(None)
             with contextlib.suppress(TimeoutError):
                 return result.result(ends_at - time.monotonic())
             raise NoReplyError(no_answer(self._timeout_s))
@@ -251,22 +255,24 @@ class _Exchange(Generic[T]):
             yield
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
             if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
-                raise ProxyRefusedError(f"the proxy of HTTPS_PROXY wants a login ({error})") from error
+                raise ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})") from error
             is_early = not isinstance(error, httpx.HTTPError) or isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
             is_timeout = isinstance(error, httpx.TimeoutException)
             if is_early or (self._has_connected and not self._has_sent):
-                raise self._not_sent(
-                    no_connection(self._connect_timeout_s) if is_timeout else self._reason(error)
-                ) from error
+                raise self._not_sent(None if is_timeout else error) from error
             raise NoReplyError(no_answer(self._timeout_s) if is_timeout else self._reason(error)) from error
 
-    def _not_sent(self, why: str) -> NotSentError:
-        return NotSentError(why if self._proxy is None else f"{why} (through the proxy of HTTPS_PROXY; see also NO_PROXY)")
+    def _not_sent(self, error: Exception | None) -> NotSentError:
+        """Return why the request was not sent. `error` is None after a timeout."""
+        via = "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
+        if error is None:
+            return ConnectTimeoutError(f"no connection in {_seconds(self._connect_timeout_s)} s{via}")
+        if isinstance(cause := cause_of(error), socket.gaierror) and not via:
+            return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
+        return NotSentError(self._reason(error) + via)
 
     def _reason(self, error: Exception) -> str:
         cause = cause_of(error)
-        if isinstance(cause, socket.gaierror) and self._proxy is None:
-            return f"{NO_HOST} {self._host} ({cause.strerror})"
         text = (cause is not None and cause.strerror) or str(error)[:200].rstrip(".") or type(error).__name__
         return "connection refused" if "connection refused" in text.lower() else text
 
@@ -297,10 +303,6 @@ def _count_addresses(host: str, port: int) -> int:
 
 def no_answer(timeout_s: float) -> str:
     return f"no answer in {_seconds(timeout_s)} s"
-
-
-def no_connection(timeout_s: float) -> str:
-    return f"{NO_CONNECTION} {_seconds(timeout_s)} s"
 
 
 def _seconds(seconds: float) -> str:

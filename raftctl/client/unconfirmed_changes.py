@@ -1,6 +1,6 @@
 """Keeps track of changes that were sent and whose outcome is unknown, for the message after Ctrl-C.
 
-A runbook is undone by Ctrl-C. A single request cannot be taken back once it was sent.
+A runbook is rolled back by Ctrl-C. A single request cannot be taken back once it was sent.
 """
 
 from __future__ import annotations

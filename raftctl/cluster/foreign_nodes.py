@@ -16,7 +16,7 @@ from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
-AWAY = "stop it, correct its settings and move its data directory away"
+AWAY = "stop the node, correct its settings and move its data directory away"
 
 
 class SupersededError(CtlError):
@@ -35,8 +35,11 @@ def misplaced(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None 
 
 
 def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> dict[str, CtlError]:
-    """Unless it is known, the cluster of most endpoints is meant; of several, that of the first.
-    Without a formed cluster none can be wrong."""
+    """Return the error of each node of another cluster.
+
+    Unless `meant` names the expected cluster, the cluster of most endpoints is expected. The first
+    endpoint decides a tie. While no node belongs to a formed cluster, no node is foreign.
+    """
     formed = Counter((status.cluster, status.cluster_id) for status in formed_and_valid(statuses).values())
     if not formed:
         return {}
@@ -76,13 +79,15 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
         return Advice(f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {name!r}", drop)
     if cluster_id is None:
         use = Advice("if that is the right cluster now, as after a recovery", Command("context use", NAME))
-        return Advice("keep its data", use, f'or cluster-id = "{status.cluster_id}" if the context has that key', drop)
+        return Advice(
+            "keep the node's data", use, f'if the context sets cluster-id, change it to "{status.cluster_id}"', drop
+        )
     if status.cluster == name:
         return Advice(
-            "two clusters of this name run, and both may hold writes that the other lacks: decide which writes count",
+            "two clusters of this name run, and each may hold writes that the other lacks: decide which one to keep",
             'stop all nodes of the other cluster, and save its data (docs/disaster.md, "Two clusters")',
             EngineCommand("backup", DIR, FILE),
-            f"if {cluster_id[:8]} is the one to keep, then on each of them",
+            f"if {cluster_id[:8]} is the one to keep, then on each node of the other cluster",
             EngineCommand("new-cluster", config="node.toml", join=cluster_id),
         )
     return Advice(

@@ -33,10 +33,10 @@ _CAUSES: Final = {
     "first": "the cluster was formed",
     "transfer": "node {} handed over",
     "requested": "an operator asked for the election",
-    "reelected": "it was elected again after a restart, a restore or a loss of quorum",
-    "leader_removed": "node {}, the leader before, is no longer a voter",
-    "leader_silent": "node {}, the leader before, had fallen silent or stepped down",
-    "leader_unreachable": "node {}, the leader before, could not be reached",
+    "reelected": "re-elected after a restart, a restore or a loss of quorum",
+    "leader_removed": "the previous leader, node {}, is no longer a voter",
+    "leader_silent": "the previous leader, node {}, stopped responding or stepped down",
+    "leader_unreachable": "the previous leader, node {}, was unreachable",
 }
 _NAMES: Final = {
     "membership/learners": "member add",

@@ -103,7 +103,9 @@ def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors
     refuses = [other for other in electors if other not in votes]
     if all(len([other for other in config if other in votes]) >= majority(len(config)) for config in sets):
         switched_off = (
-            "" if status.runtime_config.enable_elect else "; only if told to campaign, as its elections are switched off"
+            ""
+            if status.runtime_config.enable_elect
+            else "; its automatic elections are switched off, so it campaigns only on request"
         )
         return Candidate(node, True, votes, f"log up to {index_of(own)}{switched_off}")
     longer = f"; longer logs: {node_list(refuses)}" if refuses else ""

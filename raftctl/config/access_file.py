@@ -1,4 +1,4 @@
-"""The access file: a context with the authority and one client's credential inside, to hand to a colleague.
+"""The access file: a context with the CA and one client's credential inside, to hand to a colleague.
 
 It has no paths and no commands of drivers, so importing it can neither read a file nor run anything.
 Source: docs/internals/formats.md.
@@ -52,7 +52,7 @@ def read_access(path: Path) -> AccessFile:
     hint = "ask the cluster's admin to export it again"
     if document.get(_MARK) != VERSION:
         if isinstance(document.get(_MARK), int):
-            raise CtlError("config", f"{path} has the format of a later version", hint="upgrade raftctl")
+            raise CtlError("config", f"{path} was written by a later version of raftctl", hint="upgrade raftctl")
         raise CtlError("config", f"{path} is not an access file: it has no line {_MARK} = {VERSION}", hint=hint)
     try:
         access = msgspec.convert(document, AccessFile)

@@ -27,5 +27,5 @@ def parse_duration(text: str, name: str, *, may_be_zero: bool = False, code: str
     except ValueError as error:
         raise CtlError(code, f"{name}: {text!r} is not a duration", hint=DURATION_HINT) from error
     if found == 0 and not may_be_zero:
-        raise CtlError(code, f"{name}: {text} leaves no time", hint=DURATION_HINT)
+        raise CtlError(code, f"{name}: {text} must be longer than zero", hint=DURATION_HINT)
     return found

@@ -33,7 +33,7 @@ _WITHOUT_HEADERS: Final = (tomlkit.items.InlineTable, tomlkit.container.OutOfOrd
 
 def check_name(name: str) -> str:
     if _NAME.fullmatch(name) is None:
-        raise CtlError("usage", f"{name!r} is not a valid context name", hint="letters, digits, _ and -, at most 64")
+        raise CtlError("usage", f"{name!r} is not a valid context name", hint="use at most 64 letters, digits, _ and -")
     return name
 
 
@@ -184,7 +184,8 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
     if not is_right:
         raise CtlError(
             "config",
-            f"{path} has a form that raftctl cannot change safely; nothing was changed",
+            f"raftctl cannot edit {path} safely, because of its layout",
+            unchanged=True,
             hint="edit it by hand",
         )
     target = Path(os.path.realpath(path))
@@ -194,5 +195,5 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
         data = (text.replace("\n", "\r\n") if b"\r\n" in before else text).encode()
         replace_file(target, data)
     except OSError as error:
-        hint = "set HOME or RAFTCTL_CONFIG to a place that can be written"
+        hint = "set HOME or RAFTCTL_CONFIG to a writable location"
         raise CtlError("config", f"{path} cannot be written: {error.strerror}", hint=hint) from error

@@ -12,8 +12,8 @@ from raftctl.errors import CtlError, usage
 MANAGEMENT_PORT: Final = 9101
 """Of a machine that is named without a port."""
 ENDPOINT_HINT: Final = (
-    "an endpoint is a node's management URL, as http://127.0.0.1:9101, or a host, which means port 9101; "
-    "a context is named with -c NAME"
+    "an endpoint is a node's management URL, such as http://127.0.0.1:9101, or a host with port 9101; "
+    "to name a context, use -c NAME"
 )
 
 _URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?")
@@ -38,7 +38,7 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
         whole = _as_sent(whole)
     place = host_and_port(whole)
     if re.fullmatch(r"https?://[^/?#\s@]+(/[^?#\s]*)?", whole) is None or place is None or place[0].isdecimal():
-        hint = "write http://HOST:PORT, with a path if a service has its endpoint below one"
+        hint = "write http://HOST:PORT, and add the path if the service serves the API under one"
         if text.isdecimal():
             hint = f"a port needs its host: http://127.0.0.1:{text}"
         raise CtlError(

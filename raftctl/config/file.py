@@ -45,7 +45,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     check: str | None = None
     """Command that changes nothing, and fails if the other commands would. It runs before the first change."""
     time_limit: str | None = None
-    """For one of these commands: 5m if it is not set."""
+    """Time limit of each of these commands; default 5m."""
     member: str | None = None
     """Name of the member of etcd that has this number; raftctl writes it."""
 
@@ -62,17 +62,17 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     password_file: str | None = None
     """File with the password of that user."""
     cluster_id: str | None = None
-    """Id of its cluster: nothing is sent to another one. Without it, the cluster that the context
+    """Id of the cluster; nothing is sent to another cluster. Default: the cluster that the context
     has reached before.
     """
     token_file: str | None = None
     """File with the bearer token."""
     cacert: str | None = None
-    """Certificate authority of the nodes."""
+    """Certificate CA of the nodes."""
     cert: str | None = None
     """Certificate of this client."""
     key: str | None = None
-    """Key of that certificate; without it, the file beside it whose name ends with `.key`."""
+    """Key of that certificate. Default: the `.key` file next to the certificate."""
     timeout: str | None = None
     """Time limit of a command; its `--help` shows the default."""
     request_timeout: str | None = None
@@ -80,7 +80,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     output: str | None = None
     """`table`, `wide`, `json`, `jsonl` or `name`."""
     backup_max_age: str | None = None
-    """`raftctl health` reports a last backup that is older, or missing: `26h`."""
+    """`raftctl health` reports a problem if the last backup is older than this, such as `26h`, or missing."""
     sandbox: str | None = None
     """Directory of the nodes that `raftctl dev up` started."""
     manifest: str | None = None
@@ -156,7 +156,7 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
     node = _converted(written, NodeEntry, f"{where}.")
     if node.driver not in {*DRIVERS, "kubeadm"}:
         raise CtlError(
-            "config", f"{where}.driver is {node.driver!r}", hint=f"known are: {', '.join(DRIVERS)}; on etcd kubeadm"
+            "config", f"{where}.driver is {node.driver!r}", hint=f"use one of {', '.join(DRIVERS)}; on etcd also kubeadm"
         )
     return int(node_id), node
 

@@ -89,9 +89,9 @@ def remember(context: str, cluster: KnownCluster) -> bool:
             warn(f"context {context} stays bound to its earlier cluster, as {path} cannot be written: {error.strerror}")
         elif (known := recall(context)) is None or known.id != cluster.id:
             warn(
-                f"the cluster of context {context} cannot be remembered, so another cluster at its addresses would not be "
-                f"noticed: {path} cannot be written: {error.strerror}; set RAFTCTL_STATE to a writable directory, "
-                f'or write cluster-id = "{cluster.id}" into the context'
+                f"{path} cannot be written: {error.strerror}",
+                f"the cluster of context {context} cannot be remembered, so another cluster at its addresses would not be noticed",
+                f'set RAFTCTL_STATE to a writable directory, or write cluster-id = "{cluster.id}" into the context',
             )
         return False
     return True

@@ -16,9 +16,9 @@ from raft_engine.common.durable import keep_attributes
 from raftctl.config.warning import warn
 
 _ONLY_THE_FILE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
-"""What a directory says whose files can be written, but not replaced."""
+"""The errors of a directory whose files can be overwritten, but not replaced."""
 _held: Final[set[tuple[int, Path]]] = set()
-"""The folders that are locked, each with its thread."""
+"""The directories that are locked, each with its thread."""
 
 
 @contextmanager
@@ -44,7 +44,7 @@ def exclusive(path: str | Path) -> Iterator[None]:
                 fcntl.flock(handle, fcntl.LOCK_EX)
             except OSError as error:
                 warn(
-                    f"{folder} cannot be locked ({error.strerror}); of two commands that change it at once, one may be lost"
+                    f"{folder} cannot be locked ({error.strerror}), so a change by another command at the same time may be lost"
                 )
         yield
 

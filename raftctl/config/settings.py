@@ -104,7 +104,7 @@ class Written(NamedTuple):
 
     @property
     def code(self) -> str:
-        """The error code for a value that is none."""
+        """The error code for an invalid value."""
         return "usage" if self.where.startswith("--") else "config"
 
 
@@ -183,10 +183,10 @@ class Settings:
                 "config",
                 "no cluster was chosen: there is no current context and no endpoint",
                 hint=Advice(
-                    *("to add yours", Command("context add", NAME, endpoint=URL)),
-                    *("with a file from its admin", Command("context import", FILE)),
-                    *("to set one up", Command("cluster new", NAME, HOST)),
-                    *("to start a local one", Command("dev up")),
+                    *("to add your cluster", Command("context add", NAME, endpoint=URL)),
+                    *("if you have an access file from its admin", Command("context import", FILE)),
+                    *("to set up a new cluster", Command("cluster new", NAME, HOST)),
+                    *("to start a local cluster", Command("dev up")),
                 ),
             )
         scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
@@ -438,8 +438,8 @@ def _one_of(kind: type[Choice], written: Written) -> Choice:
     try:
         return kind(written.text.strip().lower())
     except ValueError:
-        message = f"{written.where}: {written.text!r} is none of {', '.join(kind)}"
-        raise CtlError(written.code, message, hint=f"write {next(iter(kind))}, for instance") from None
+        message = f"{written.where}: {written.text!r} is not one of {', '.join(kind)}"
+        raise CtlError(written.code, message, hint=f"for example, write {next(iter(kind))}") from None
 
 
 def urls_in(written: str) -> list[str]:

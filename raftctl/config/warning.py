@@ -2,32 +2,26 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-_SHOW: Final[ContextVar[Callable[[str], None] | None]] = ContextVar("show", default=None)
+_SHOW: Final[ContextVar[Callable[..., None] | None]] = ContextVar("show", default=None)
 
 
 @contextmanager
-def warnings_to(show: Callable[[str], None]) -> Iterator[None]:
+def warnings_to(show: Callable[..., None]) -> Iterator[None]:
     """Pass each distinct warning of the block to `show`."""
-    shown: set[str] = set()
-
-    def once(text: str) -> None:
-        if text not in shown:
-            shown.add(text)
-            show(text)
-
-    token = _SHOW.set(once)
+    token = _SHOW.set(functools.cache(show))
     try:
         yield
     finally:
         _SHOW.reset(token)
 
 
-def warn(text: str) -> None:
+def warn(*lines: str) -> None:
     """Show a warning, if a command is running."""
     if (show := _SHOW.get()) is not None:
-        show(text)
+        show(*lines)

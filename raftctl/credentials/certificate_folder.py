@@ -1,10 +1,10 @@
-"""The folder of a cluster's certificates: an authority, and two files for each node and client.
+"""The directory of a cluster's certificates: a CA, and two files for each node and client.
 
     ca.crt  ca.key  node-1.crt  node-1.key  client-alice.crt  client-alice.key  tokens
 
-`raftctl cluster new` puts a folder for each machine beside it, `DOMAIN-ID`. That folder has the only
-key of its node, and copies of the node's certificate, `ca.crt` and `tokens`, which are kept equal.
-A new authority is listed in `ca.crt` before the earlier one, which stays trusted until it is
+`raftctl cluster new` puts a directory for each machine beside it, `DOMAIN-ID`. That directory has the only copy
+of its node's key. Its copies of the node's certificate, `ca.crt` and `tokens` are kept up to date.
+A new CA is listed in `ca.crt` before the earlier one, which stays trusted until it is
 dropped.
 Source: docs/security.md.
 """
@@ -24,7 +24,15 @@ from raft_engine.common.token_lines import TokenLine, owner_of
 from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.locking import exclusive
 from raftctl.config.reading import as_config_error, read_bytes, read_text
-from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_authority, new_certificate
+from raftctl.credentials.certificates import (
+    EncryptedKeyError,
+    ExpiredError,
+    Pair,
+    UnusableError,
+    first_of,
+    new_authority,
+    new_certificate,
+)
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_in, settings_of, with_addresses
 from raftctl.credentials.renewal import in_folder, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
@@ -105,15 +113,15 @@ class CertificateFolder:
         return self.machines.get(stem, self.path) / f"{stem}.key"
 
     def command(self, command: Command) -> Command:
-        """Return a command of `raftctl cert`, `token` or `cluster` that works on this folder."""
+        """Return a command of `raftctl cert`, `token` or `cluster` that works on this directory."""
         return in_folder(command, self.path)
 
     # -- the authority -----------------------------------------------------------------------------
 
     def make_authority(self, domain: str | None, days: int = AUTHORITY_DAYS, *, renew: bool = False) -> Made:
-        """Make an authority. Renewed, it has a new key, and the earlier ones stay trusted."""
+        """Make a CA. Renewed, it has a new key, and the earlier ones stay trusted."""
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
-        hint = Advice("to make a new one, and keep trusting this one", self.renewing(_AUTHORITY))
+        hint = Advice("to create a new CA, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
             check_absent([certificate, key], hint)
         earlier = _read(certificate) if renew and certificate.exists() else b""
@@ -125,8 +133,8 @@ class CertificateFolder:
         return Made(certificate, key, read_certificates(pair.certificate)[0])
 
     def drop_earlier_authorities(self) -> Sequence[Certificate]:
-        """Trust the latest authority alone; return the others. Refused while one of them signed a
-        certificate in the folder.
+        """Trust the latest CA alone; return the others. Refused while one of them signed a
+        certificate in the directory.
         """
         path = self.certificate(_AUTHORITY)
         _latest, *earlier = certificates_in(path)
@@ -134,20 +142,22 @@ class CertificateFolder:
         late = [file.stem for file in self.files() if file != path and certificates_in(file)[0].issuer in old]
         late = [stem for stem in late if not self.is_revoked(stem)]
         if late:
-            message = f"{listed(late)}: signed by an earlier authority; nothing was changed"
-            raise CtlError("refused", message, hint=Advice("first", self.command(Command("cert renew", *late))))
+            message = f"{listed(late)}: still signed by an earlier CA"
+            raise CtlError(
+                "refused", message, unchanged=True, hint=Advice("renew first", self.command(Command("cert renew", *late)))
+            )
         if earlier:
             self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
         return earlier
 
     @property
     def domain(self) -> str:
-        """The domain of the authority."""
+        """The domain of the CA."""
         path = self.certificate(_AUTHORITY)
         about = (read_certificates(self._content(path)) if path in (self._pending or ()) else certificates_in(path))[0]
         if not about.is_authority or len(about.hosts) != 1:
-            hint = "let the program that made it sign, or choose another --dir"
-            raise CtlError("config", f"{path} is the authority of another program", hint=hint)
+            hint = "issue the certificates with that program, or choose another --dir"
+            raise CtlError("config", f"{path} is a CA that another program created", hint=hint)
         return about.hosts[0]
 
     # -- nodes and clients -------------------------------------------------------------------------
@@ -172,7 +182,7 @@ class CertificateFolder:
         return made
 
     def put_machine(self, cluster: str, machine: Machine, days: int | None) -> Path:
-        """Make the folder of a machine, or give the one that is here other addresses; return the folder.
+        """Make the directory of a machine, or give the one that is here other addresses; return the directory.
 
         It must be called in a `together` block.
         """
@@ -185,7 +195,7 @@ class CertificateFolder:
         self.issue([wanted_node(machine.node_id, [machine.place[0]], days)], renew=True)
         authority, path = self.certificate(_AUTHORITY), place / SETTINGS_FILE
         if path.exists() and machine_in(place) is None:
-            hint = "correct it, or delete the folder so that it is made again"
+            hint = "correct it, or delete the directory so that it is created again"
             raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
         settings = with_addresses(read_text(path), machine) if path.exists() else settings_of(cluster, machine)
         files = [
@@ -197,15 +207,15 @@ class CertificateFolder:
         return place
 
     def move_machine(self, machine: Machine) -> Path:
-        """Write other addresses into the node.toml of a machine's folder, and return that file."""
+        """Write other addresses into the node.toml of a machine's directory, and return that file."""
         path = self.machines[f"node-{machine.node_id}"] / SETTINGS_FILE
         self.write([NewFile(path, with_addresses(read_text(path), machine).encode(), PUBLIC)], replaces=True)
         return path
 
     def remove_machine(self, node_id: int) -> None:
-        """Delete a node's certificate and its machine's folder at the end of the `together` block.
+        """Delete a node's certificate and its machine's directory at the end of the `together` block.
 
-        A folder that has anything else in it, such as the data of a node, is left as it is.
+        A directory that has anything else in it, such as the data of a node, is left as it is.
         """
         stem = f"node-{node_id}"
         if (place := self.machines.pop(stem, None)) is not None:
@@ -215,7 +225,7 @@ class CertificateFolder:
 
     @cached_property
     def machines(self) -> dict[str, Path]:
-        """The folders of machines that are still beside this one, by `node-ID`."""
+        """The directories of machines that are still beside this one, by `node-ID`."""
         found = {}
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
@@ -242,7 +252,7 @@ class CertificateFolder:
             raise CtlError("config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_of(error)) from error
 
     def _days(self, wanted: Wanted) -> int:
-        """Return the lifetime of the certificate that is renewed, unless the end of its authority cut that short."""
+        """Return the lifetime of the certificate that is renewed, unless the end of its CA cut that short."""
         with suppress(CtlError):
             present = certificates_in(self.certificate(wanted.stem))[0]
             if present.not_after not in {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}:
@@ -285,12 +295,12 @@ class CertificateFolder:
         return name
 
     def _hint_of(self, error: UnusableError) -> Hint:
-        if "encrypted" in str(error):
+        if isinstance(error, EncryptedKeyError):
             key = for_shell(str(self.key(_AUTHORITY)))
             return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
-        if "expired" in str(error):
+        if isinstance(error, ExpiredError):
             return self.renewing(_AUTHORITY)
-        return "ca.crt and ca.key must be those that were made together"
+        return "use the ca.crt and ca.key that were created together"
 
     def _hosts(self, wanted: Wanted, domain: str) -> list[str]:
         """Return the hosts of a node, and those that every machine calls itself."""
@@ -312,7 +322,7 @@ class CertificateFolder:
     def _authority(self) -> Pair:
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
         if key not in (self._pending or ()) and not certificate.exists() and not key.exists():
-            hint = Advice("first make one", self.command(Command("cert ca", domain=NAME)))
+            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
         return Pair(self._content(certificate), self._content(key))
 
@@ -324,12 +334,12 @@ class CertificateFolder:
         return [client for _text, client in lines if client is not None]
 
     def lines_of(self, stem: str) -> list[TokenLine]:
-        """Return the lines that admit a certificate of this folder."""
+        """Return the lines that admit a certificate of this directory."""
         hosts = certificates_in(self.certificate(stem))[0].hosts
         return [line for line in self.tokens() if line.host in hosts]
 
     def is_revoked(self, stem: str) -> bool:
-        """Return whether a certificate of this folder was revoked, and no line admits it."""
+        """Return whether a certificate of this directory was revoked, and no line admits it."""
         if not (self.certificate(stem).exists() and self.tokens_file.exists()) or self.lines_of(stem):
             return False
         endings = tuple(f" cert:{host}" for host in certificates_in(self.certificate(stem))[0].hosts)
@@ -385,7 +395,7 @@ class CertificateFolder:
                 path.rmdir() if path.is_dir() else path.unlink()
 
     def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "") -> None:
-        """Write files, and their copies in the folders of machines."""
+        """Write files, and their copies in the directories of machines."""
         files = [*files, *(copy for file in files if file.path.parent == self.path for copy in self._copies(file))]
         if not replaces:
             check_absent([file.path for file in files], hint)
@@ -414,7 +424,7 @@ class CertificateFolder:
         return sorted(certificates_in(self.certificate(stem))[0].names[1:], key=_THIS_MACHINE.__contains__) or ["localhost"]
 
     def files(self) -> list[Path]:
-        """Return the files with certificates, the authority first."""
+        """Return the files with certificates, the CA first."""
         found = sorted(self.path.glob("*.crt"))
         return sorted(found, key=lambda path: path.stem != _AUTHORITY)
 
@@ -431,7 +441,7 @@ def checked_domain(text: str) -> str:
     """
     domain = text.strip().lower()
     if not is_domain(domain):
-        raise usage(f"--domain: {text!r} is no DNS name", "use letters, digits and -, as in orders or orders.example.com")
+        raise usage(f"--domain: {text!r} is not a DNS name", "use letters, digits and -, as in orders or orders.example.com")
     return domain
 
 

@@ -32,11 +32,19 @@ class Pair(NamedTuple):
 
 
 class UnusableError(ValueError):
-    """An authority cannot sign; the text says why."""
+    """A CA cannot sign; the text says why."""
+
+
+class EncryptedKeyError(UnusableError):
+    """The key of the CA has a passphrase."""
+
+
+class ExpiredError(UnusableError):
+    """The certificate of the CA has expired."""
 
 
 def new_authority(domain: str, days: int) -> Pair:
-    """Return an authority for the nodes and clients of one domain, which is its alternative name.
+    """Return a CA for the nodes and clients of one domain, which is its alternative name.
 
     Its common name ends with a part of its key's identifier, as a domain may have had several.
     """
@@ -52,14 +60,14 @@ def new_authority(domain: str, days: int) -> Pair:
 
 
 def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days: int) -> Pair:
-    """Return a certificate of the authority; it ends with that at the latest.
+    """Return a certificate of the CA; it never outlasts the CA.
 
     Args:
         names: hosts and addresses; the first one names it.
         serves: for a node, not only for a client.
 
     Raises:
-        UnusableError: The file cannot be read as text.
+        UnusableError: The CA cannot sign.
     """
     issuer, issuer_key = _signer(authority)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -85,20 +93,20 @@ def first_of(pem: bytes) -> bytes:
 
 
 def _signer(authority: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Return the certificate and the key that sign; the file may hold earlier authorities, too."""
+    """Return the certificate and the key that sign; the file may hold earlier CAs, too."""
     try:
         key = serialization.load_pem_private_key(authority.key, password=None)
     except TypeError as error:
-        raise UnusableError("the key is encrypted") from error
+        raise EncryptedKeyError("the key is encrypted") from error
     except (ValueError, UnsupportedAlgorithm) as error:
-        raise UnusableError("it holds no key") from error
+        raise UnusableError("the file holds no key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise UnusableError("the key is not an elliptic-curve key")
     latest = x509.load_pem_x509_certificates(authority.certificate)[0]
     if latest.public_key() != key.public_key():
-        raise UnusableError("it is the key of another certificate")
+        raise UnusableError("the key belongs to another certificate")
     if latest.not_valid_after_utc <= _now():
-        raise UnusableError(f"the authority expired on {latest.not_valid_after_utc:%Y-%m-%d}")
+        raise ExpiredError(f"the CA expired on {latest.not_valid_after_utc:%Y-%m-%d}")
     return latest, key
 
 

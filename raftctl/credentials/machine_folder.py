@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import tomlkit
 
 from raft_engine.common.text import parse_toml, read_text
+from raftctl.advice import Advice
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
 from raftctl.errors import CtlError, usage
 
@@ -74,12 +75,16 @@ def parse_machine(text: str) -> Machine:
         raft_port = int(raft or (port if port - _RAFT_BELOW >= _UNPRIVILEGED else MANAGEMENT_PORT) - _RAFT_BELOW)
         if 0 < port < 65536 and 0 < raft_port < 65536 and int(node_id or 1):
             return Machine(int(node_id or 0), machine_host(host, "HOST"), port, raft_port)
-    hint = "write 10.0.0.1, n1.example.com or [fd00::1]; other ports: HOST:9102 or HOST:9102:7102; another id: 7=HOST"
+    hint = Advice(
+        "write 10.0.0.1, n1.example.com or [fd00::1]",
+        "for other ports: HOST:9102 or HOST:9102:7102",
+        "for another id: 7=HOST",
+    )
     raise usage(f"{text!r} does not name a machine", hint)
 
 
 def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> str:
-    """Return the text of node.toml. Its paths are relative, so that the folder can be moved.
+    """Return the text of node.toml. Its paths are relative, so that the directory can be moved.
 
     With `advertises`, a node with an IPv4 address listens on all addresses too, as one with a name does.
     """
@@ -99,7 +104,7 @@ def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> 
 
 
 def machine_in(folder: Path) -> Machine | None:
-    """Return the machine that a folder's node.toml describes; None if that cannot be read."""
+    """Return the machine that a directory's node.toml describes; None if that cannot be read."""
     try:
         settings = parse_toml(read_text(folder / SETTINGS_FILE), SETTINGS_FILE)
         addresses = settings["listen"] | settings.get("advertise", {})

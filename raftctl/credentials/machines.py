@@ -1,4 +1,4 @@
-"""The machines for which a folder of certificates has nodes, and the commands that copy files to them."""
+"""The machines for which a directory of certificates has nodes, and the commands that copy files to them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftctl.errors import CtlError
 
 
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
-    """Return the context that `cluster new` made for a folder: it has the cluster's name, and trusts its authority."""
+    """Return the context that `cluster new` made for a folder: it has the cluster's name, and trusts its CA."""
     try:
         domain, authority = folder.domain, folder.certificate("ca").resolve()
         for name, entry in read_config().contexts.items():
@@ -29,7 +29,7 @@ def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
 def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     """Return the machine of each node that has a certificate, by id.
 
-    The machine's folder has its addresses. Without that folder, the host comes from the certificate
+    The machine's directory has its addresses. Without that directory, the host comes from the certificate
     and the port from the context, and the raft port is 0.
     """
     found = {one.node_id: one for place in folder.machines.values() if (one := machine_in(place)) is not None}
@@ -57,7 +57,7 @@ def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
 
 
 def copy_to(folder: CertificateFolder, machine: Machine, files: Sequence[Path]) -> Command | None:
-    """Return the command that copies files into a machine's folder; None: its node reads them where they are."""
+    """Return the command that copies files into a machine's directory; None: its node reads them where they are."""
     if not files or (machine.is_local and f"node-{machine.node_id}" in folder.machines):
         return None
     return OtherCommand("scp", *files, f"{machine.host}:{folder.domain}-{machine.node_id}/")

@@ -13,7 +13,7 @@ _MADE_HERE: Final = re.compile(r"ca|node-\d+|client-[a-z0-9-]+")
 
 
 def in_folder(command: Command, folder: Path) -> Command:
-    """Return a command of `raftctl cert`, `token` or `cluster` that works on a folder of certificates."""
+    """Return a command of `raftctl cert`, `token` or `cluster` that works on a directory of certificates."""
     return command if folder.absolute() == Path(FOLDER).absolute() else command.with_options(dir=folder)
 
 
@@ -23,18 +23,18 @@ def renewing(stem: str, folder: Path) -> Command:
 
 
 def folder_of(authority: Path | None) -> Path:
-    """Return the folder with the authority's key, if that is beside its certificate, else the
+    """Return the directory with the CA's key, if that is beside its certificate, else the
     default.
     """
     return authority.parent if authority is not None and (authority.parent / "ca.key").exists() else Path(FOLDER)
 
 
 def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> Advice:
-    """Return how to renew a certificate that is in use: only where the authority's key is, a
-    command can. Those of etcd are not ours, even if they have the same names.
+    """Return how to renew a certificate that is in use: a command can do that only on the machine
+    with the CA's key. raftctl issues no certificates for etcd, even if their files have the same names.
     """
     if is_of_etcd or _MADE_HERE.fullmatch(path.stem) is None:
-        return Advice(f"renew {path} where it was made")
+        return Advice(f"renew {path} with the tool that issued it")
     if (path.parent / "ca.key").exists():
         return Advice(renewing(path.stem, path.parent))
-    return Advice("where ca.key is", renewing(path.stem, Path(FOLDER)), f"then replace {path} and its key")
+    return Advice("on the machine that has ca.key", renewing(path.stem, Path(FOLDER)), f"then replace {path} and its key")

@@ -24,7 +24,7 @@ from raftctl.text import listed
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
 _WITHOUT_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK})
-"""What file systems say that have no hard links."""
+"""The errors of file systems without hard links."""
 
 
 class NewFile(NamedTuple):

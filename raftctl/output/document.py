@@ -84,17 +84,17 @@ def _with_former_names(data: object, former: Mapping[str, str]) -> object:
     return named | {former[name]: value for name, value in named.items() if name in former}
 
 
-def error_document(error: CtlError, hint: Advice, context: str | None, observed_at: str) -> dict[str, Any]:
+def error_document(error: CtlError, message: str, hint: Advice, context: str | None) -> dict[str, Any]:
     """Return the document for stderr when a command fails with `-o json`."""
     leader = None if error.leader is None else {"id": error.leader[0], "management": error.leader[1]}
     return {
         "schema": SCHEMA,
         "kind": "error",
         "context": context,
-        "observed_at": observed_at,
+        "observed_at": now(),
         "exit_code": int(error.exit_code),
         "code": error.code,
-        "message": error.message,
+        "message": message,
         "rule_ids": list(error.rule_ids),
         "hint": str(hint) or None,
         "hint_commands": [command.argv for command in hint.commands],

@@ -37,52 +37,34 @@ def check_name(settings: Settings, cluster: str) -> None:
         raise CtlError(
             "confirmation_mismatch",
             f"--confirm names {named!r}, but this is cluster {cluster!r}; nothing was done",
-            hint="is the context right?",
+            hint="check that you have chosen the right context",
         )
 
 
-def confirm(settings: Settings, output: Output, tier: Tier, question: str, cluster: str) -> None:
-    """Return if the action is confirmed.
+def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster: str) -> None:
+    """Return if the action is confirmed. `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
 
     Raises:
-        CtlError: `declined`, or `confirmation_needed` naming the missing options.
+        CtlError: `declined`, or `confirmation_needed` with the missing options in its hint.
     """
-    flags = settings.flags
-    asks = settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()
-    if tier is Tier.MODERATE and not flags.yes:
-        if not asks:
-            raise CtlError(
-                "confirmation_needed",
-                f"{question} needs a confirmation, and there is no terminal to ask on",
-                hint="add --yes",
-            )
-        if _answer(output, f"{_sentence(question)}? [y/N]").lower() not in {"y", "yes"}:
-            raise CtlError("declined", "nothing was done")
-    if tier is Tier.SEVERE:
-        _confirm_name(settings, output, question, cluster, asks=asks)
-
-
-def _confirm_name(settings: Settings, output: Output, question: str, cluster: str, *, asks: bool) -> None:
-    check_name(settings, cluster)
-    if settings.flags.confirm is not None and settings.flags.yes:
+    flags, needs_name = settings.flags, tier is Tier.SEVERE
+    if needs_name:
+        check_name(settings, cluster)
+    missing = ["--yes"] * (not flags.yes) + [f"--confirm {cluster}"] * (needs_name and flags.confirm is None)
+    if tier is Tier.MILD or not missing:
         return
-    if not asks and settings.flags.confirm is not None:
-        message = f"{question} needs --yes as well as --confirm {cluster}, as there is no terminal to ask on"
-        raise CtlError("confirmation_needed", message, hint="add --yes")
-    if not asks or settings.flags.yes:
-        missing = f"--confirm {cluster}" if settings.flags.yes else f"--yes --confirm {cluster}"
-        raise CtlError(
-            "confirmation_needed", f"{question} needs the name of the cluster as confirmation", hint=f"add {missing}"
-        )
+    if flags.yes or not (settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()):
+        given = "--yes" if flags.yes else f"--confirm {cluster}" if needs_name and flags.confirm else ""
+        why = f"and {given} alone is not enough" if given else "and there is no terminal to ask on"
+        raise CtlError("confirmation_needed", f"confirmation is needed to {action}, {why}", hint=f"add {' '.join(missing)}")
+    question = f"{action[:1].upper()}{action[1:]}?"
+    if not needs_name and _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
+        raise CtlError("declined", "nothing was done")
     if (
-        _answer(output, f"{_sentence(question)}.\nType the name of the cluster ({printable(cluster)}) to continue:")
-        != cluster
+        needs_name
+        and _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster
     ):
         raise CtlError("declined", "that is not the name of the cluster; nothing was done")
-
-
-def _sentence(question: str) -> str:
-    return question[:1].upper() + question[1:]
 
 
 def _answer(output: Output, prompt: str) -> str:

@@ -15,7 +15,7 @@ from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, Labelled
 from raftctl.command_table import reaches_cluster
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, with_reasons
 from raftctl.output import document, streams
 from raftctl.output.folding import folded, folded_step
 from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
@@ -236,7 +236,7 @@ class Output:
             return
         if not self.acted:
             raise CtlError("output_lost", str(lost)) from lost
-        self.warn(f"{lost}; the exit code reports how the command ended")
+        self.warn(f"{lost}; the exit code still reports the result of the command")
 
     @property
     def is_unread(self) -> bool:
@@ -285,21 +285,29 @@ class Output:
         """Return `text` coloured for stderr."""
         return paint(text, tone, color=self.colors_stderr)
 
-    def error(self, error: CtlError, judged: Advice | None = None) -> None:
-        """Print `error:` and `hint:`, or a document with `-o json`. `judged`: the hint after `workable`."""
+    def error(self, error: CtlError, judged: Advice | None = None, *, after_change: bool = False) -> None:
+        """Print `error:` and `hint:`, or a document with `-o json`.
+
+        Args:
+            judged: The hint after `workable`.
+            after_change: An earlier request of the command changed the cluster.
+        """
         hint = self.aim(judged or error.hint)
+        summary = error.summary + (f"; nothing {'more ' * after_change}was changed" if error.unchanged else "")
         output = self._settings.output_of_errors
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
             indent = 2 if output is OutputFormat.JSON and not self._settings.flags.progress else None
             context = self._settings.flags.context or (
                 None if self._settings.context_or_none is None else self._settings.context_name
             )
-            whole = document.error_document(error, hint, context, document.now()) | document.with_advice(
-                error.fields, self.aim
-            )
+            whole = document.error_document(error, with_reasons(summary, error.reasons), hint, context)
+            whole |= document.with_advice(error.fields, self.aim)
             _write_stderr(document.as_text(whole, indent=indent))
             return
-        _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(error.message)}", sys.stderr, "  "))
+        first = with_reasons(summary, error.reasons) if len(error.reasons) < 2 else f"{summary}:"
+        _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
+        for reason in error.reasons if len(error.reasons) > 1 else ():
+            _write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
             _write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))
 

@@ -43,7 +43,7 @@ def test_following_the_advice_repairs_real_nodes(make_cluster: ClusterMaker):
         corrected(node, old, new)
         node.start()
         fix = first_finding(cluster)["fix"]
-        assert "stop it, correct its settings and move its data directory away" in fix
+        assert "correct its settings and move its data directory away" in fix
         assert expected in fix
         node.terminate()
         shutil.rmtree(node.data)

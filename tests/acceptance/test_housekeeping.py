@@ -36,7 +36,7 @@ def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
     place = next(place for place, one in enumerate(elections) if one["reason"] == "patch night")
     assert (new, "alice", f"node {old} handed over") == tuple(elections[place][name] for name in ("node", "who", "cause"))
     assert third == elections[place + 1]["node"]
-    assert f"node {new}, the leader before, could not be reached" == elections[place + 1]["cause"]
+    assert f"the previous leader, node {new}, was unreachable" == elections[place + 1]["cause"]
     members = events(lived_in, "--kind", "members")
     assert ("node 7 removed; voters are 1, 2 and 3", "alice") in [(one["what"], one["who"]) for one in members]
     assert len(members) == len({one["index"] for one in members})

@@ -15,7 +15,7 @@ def test_the_page_follows_a_killed_leader_and_a_rejoin(cluster: Cluster, tmp_pat
         browser.open(asked.url + "/")
         browser.shows("ok: ", f"node {leader.node_id} leads", "3 of 3 voters up")
         leader.kill()
-        browser.shows("degraded: ", "2 of 3 voters up; no more may fail", f"node {leader.node_id}: does not answer")
+        browser.shows("degraded: ", "2 of 3 voters up; tolerates no failure", f"node {leader.node_id}: does not answer")
         leader.start()
         browser.shows("ok: ", "3 of 3 voters up")
         wiped = cluster.followers()[0].node_id

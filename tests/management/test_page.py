@@ -153,7 +153,7 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
     low = {"code": "low_space", "detail": "2 MiB are free", "hint": "free some space", "node": None}
     stub.cluster = cluster(errors=(3,), n2={"alarms": [low]})
     browser.open(stub.url)
-    text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; no more may fail", "does not answer")
+    text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; tolerates no failure", "does not answer")
     assert "Node 3 (127.0.0.1:3): does not answer" in text
     assert "connection refused" in text
     assert "raftctl rejoin-node 3 --blank" in text
@@ -161,9 +161,7 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
     assert "2 MiB are free" in text
     assert "free some space" in text
     stub.cluster = cluster(leader=None, errors=(1, 3))
-    browser.shows(
-        "NO QUORUM: no leader; 1 of 3 voters up; writes are not possible", "node 1: does not answer", "No node leads"
-    )
+    browser.shows("NO QUORUM: no leader; 1 of 3 voters up; writes are not possible", "node 1: does not answer", "No leader")
     assert browser.errors() == []
 
 
@@ -223,7 +221,7 @@ def test_it_shows_which_nodes_are_drained_damaged_or_excluded(browser, stub):
     stub.cluster = cluster(5, n2={"runtime_config": {"enable_elect": False}}, n3=alarm("state_damaged"))
     stub.cluster["members"]["4"]["excluded"] = "superseded"
     browser.open(stub.url)
-    browser.shows("follower, drained", "follower, damaged", "excluded", "node 4 missing")
+    browser.shows("follower, drained", "follower, damaged", "excluded", "node 4 unavailable")
 
 
 @needs_browser
@@ -232,7 +230,7 @@ def test_it_shows_the_last_scrub_and_a_copy_that_is_not_verified(browser, stub):
     scrub = {"finished_at": "2026-12-18T14:00:07Z", "equal": [2], "differing": [], "not_comparable": [3]}
     stub.cluster["view"] = stub.cluster.get("view", {}) | {"scrub": scrub}
     browser.open(stub.url)
-    browser.shows("follower, not verified", "At 14:00:07 its data were equal to node 2, and not comparable with node 3.")
+    browser.shows("follower, not verified", "At 14:00:07 its data was equal to node 2, and not comparable with node 3.")
 
 
 @needs_browser
@@ -254,10 +252,28 @@ def test_it_shows_how_much_of_a_snapshot_has_arrived(browser, stub):
     target = stub.cluster["members"]["1"]["status"]["replication"]["2"]
     target |= {"state": "snapshot", "snapshot_sent_bytes": 299, "snapshot_size_bytes": 1000}
     browser.open(stub.url)
-    browser.shows("receives a snapshot", "13 %: 299 B of 1000 B sent")
+    browser.shows("receiving a snapshot", "13 %: 299 B of 1000 B sent")
     stub.cluster["members"]["2"]["status"]["restoring"] = {"restored_bytes": 500, "size_bytes": 1000}
     stub.cluster["members"]["2"]["status"]["recovering"] = {"until": None, "reason": "wiped"}
     assert "all up" not in browser.shows("51 %: 500 B of 1000 B installed", " s left", "node 2 recovering")
+
+
+@needs_browser
+def test_a_command_of_a_node_is_quoted(browser, stub):
+    steps = [{"text": "then", "command": ["raft-engine", "accept-copy", "/srv/ann's data"]}]
+    stub.cluster = cluster(n2={"alarms": [{"code": "x", "detail": "at T1-N1.5", "hint": "", "hint_steps": steps}]})
+    browser.open(stub.url)
+    browser.shows("at T1-N1.5", "then: raft-engine accept-copy '/srv/ann'\\''s data'")
+
+
+@needs_browser
+def test_a_lag_of_one_entry_is_drawn_flat(browser, stub):
+    stub.cluster = replicating(lag=1)
+    browser.open(stub.url)
+    browser.shows("peak in 2 min: 1")
+    heights = 'return [...document.querySelectorAll("polyline")].flatMap((line) => [...line.points].map((point) => point.y))'
+    browser.wait(lambda _text: browser.driver.execute_script(heights), "a graph")
+    assert min(browser.driver.execute_script(heights)) > 18
 
 
 @needs_browser
@@ -317,4 +333,4 @@ def test_a_node_that_ends_is_named_and_its_last_status_stays(browser, stub):
     browser.open(stub.url)
     browser.shows("3 of 3 voters up")
     stub.end()
-    assert "follower" in browser.shows("This node does not answer. What follows is of")
+    assert "follower" in browser.shows("This node does not answer. The data below is from")

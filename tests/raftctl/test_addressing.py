@@ -122,5 +122,5 @@ def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
 
 def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl, behind):
     cluster.nodes[3]["version"] = "0.2.0"
-    assert "do not refuse what is for node 2" in raftctl("snapshot --node 2", code=5).err
+    assert "the change that is meant for node 2" in raftctl("snapshot --node 2", code=5).err
     assert cluster.mutations == []

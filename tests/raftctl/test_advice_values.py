@@ -16,6 +16,7 @@ from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded_step
 from raftctl.output.render import Output
+from raftctl.session import Session
 from tests.raftctl.fake_cluster import REFUSED, problem, url
 
 REPLACE = Advice("start its process", "if its machine is gone", Command("replace-node", 3, with_=URL))
@@ -149,6 +150,14 @@ def test_the_steps_of_a_node_are_used_whatever_its_text_says(cluster, raftctl):
     assert "fix: move /srv/raftctl status; old away\n" in shown
     assert "member set-address '3=a b' --dry-run\n" in shown
     assert "drain" not in shown
+
+
+@pytest.mark.parametrize(("has_changed", "claim"), [(False, "nothing was changed"), (True, "nothing more was changed")])
+def test_an_error_claims_only_what_holds_for_the_whole_command(raftctl, capsys, has_changed, claim):
+    session = Session(Flags())
+    session.changes.has_changed = has_changed
+    session.show_error(CtlError("refused", "refused to drain node 1", reasons=["one", "two"], unchanged=True))
+    assert capsys.readouterr().err == f"error: refused to drain node 1; {claim}:\n  one\n  two\n"
 
 
 def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(cluster, raftctl):

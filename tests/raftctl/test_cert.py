@@ -129,8 +129,8 @@ def test_both_authorities_are_trusted_until_the_earlier_one_signed_nothing_any_m
     for node in (1, 2):
         openssl("verify", "-x509_strict", "-CAfile", folder / "ca.crt", folder / f"node-{node}.crt")
     error = raftctl("cert ca --drop-earlier -o json", code=5).error
-    assert "node-2: signed by an earlier authority" in error["message"]
-    assert "first: raftctl cert renew node-2" == error["hint"]
+    assert "node-2: still signed by an earlier CA" in error["message"]
+    assert "renew first: raftctl cert renew node-2" == error["hint"]
     raftctl("cert node 2 --renew")
     raftctl("cert ca --drop-earlier")
     assert 1 == (folder / "ca.crt").read_text("ascii").count("BEGIN CERTIFICATE")
@@ -154,7 +154,7 @@ def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):
     [
         ("cert ca --domain", 2, "--domain"),
         ("cert ca", 2, "--domain is missing"),
-        ("cert ca --domain or/ders", 2, "no DNS name"),
+        ("cert ca --domain or/ders", 2, "not a DNS name"),
         ("cert node 1=10.0.0.1", 3, "there is no certificate authority in certs"),
         ("cert node one=10.0.0.1", 2, "names no node"),
         ("cert node 0=10.0.0.1", 2, "names no node"),
@@ -197,14 +197,14 @@ def test_an_authority_that_has_expired_signs_nothing(raftctl, folder, monkeypatc
         then.setattr(certificates, "_now", lambda: datetime.now(UTC) - timedelta(days=4000))
         raftctl("cert ca --renew")
     error = raftctl("cert node 1=10.0.0.1 -o json", code=3).error
-    assert "the authority expired on" in error["message"]
+    assert "the CA expired on" in error["message"]
     assert "raftctl cert ca --renew" == error["hint"]
 
 
 def test_a_key_of_another_authority_signs_nothing(raftctl, folder, tmp_path):
     raftctl("cert ca --domain orders --dir", str(tmp_path / "other"))
     (tmp_path / "other" / "ca.key").replace(folder / "ca.key")
-    assert "it is the key of another certificate" in raftctl("cert node 1=10.0.0.1", code=3).err
+    assert "the key belongs to another certificate" in raftctl("cert node 1=10.0.0.1", code=3).err
 
 
 def test_a_dry_run_makes_nothing(raftctl, folder):
@@ -232,7 +232,7 @@ def test_a_domain_is_a_dns_name(text):
     "text", ["", "-orders", "orders-", "or ders", "orders.", "a" * 64, "*.orders", ".".join(["abcdefgh"] * 25)]
 )
 def test_what_is_no_dns_name_is_no_domain(text):
-    with pytest.raises(CtlError, match="no DNS name"):
+    with pytest.raises(CtlError, match="not a DNS name"):
         checked_domain(text)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -27,10 +28,10 @@ def test_help_loads_no_command_and_no_slow_library(raftctl):
 
 
 @pytest.mark.parametrize("engine", ["raft", "etcd"])
-def test_help_has_at_most_36_lines(raftctl, monkeypatch, engine):
+def test_help_and_the_next_prompt_fit_on_a_screen(raftctl, monkeypatch, engine):
     monkeypatch.setenv("COLUMNS", "80")
     lines = raftctl(f"--engine {engine} --help").out.splitlines()
-    assert len(lines) <= 36
+    assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
 
 
@@ -38,9 +39,23 @@ def test_help_begins_with_the_main_commands_and_omits_duplicates(raftctl):
     out = raftctl("--help").out
     listed = re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE)
     assert listed[:3] == ["trigger", "purge-log", "rejoin-node"]
-    unlisted = {*subcommands("")} - {*listed, *re.findall(r"[a-z-]+", out.partition("More:")[2])}
+    unlisted = {*subcommands("")} - {*listed, *re.findall(r"[a-z-]+", " ".join(re.findall("also: (.*)", out)))}
     triggers = {"elect", "heartbeat", "snapshot", "transfer-leader", "allow-next-revert"}
     assert unlisted == {*triggers, "nodes", "config", "compact", "defragment", "alarm"}
+
+
+def test_help_has_a_summary_of_the_commands_that_it_only_names(raftctl):
+    assert re.search(r"^  token +Create", raftctl("help commands").out, re.MULTILINE)
+
+
+def test_help_names_the_fields_of_results_and_errors(cluster, raftctl):
+    result, error = json.loads(raftctl("status -o json").out), raftctl("-c nowhere status -o json", code=3).error
+    assert {*result, *error} - {*re.findall(r"\w+", raftctl("help json").out)} == {"leader", "measured"}
+
+
+@pytest.mark.parametrize("name", ["rejoin-node", "trigger elect"])
+def test_help_says_what_a_script_needs(raftctl, name):
+    assert re.search(rf"^In a script: raftctl {name} .*--yes --confirm", raftctl(f"{name} --help").out, re.MULTILINE)
 
 
 def test_help_omits_options_without_effect(raftctl):

@@ -419,9 +419,9 @@ def test_a_node_answers_while_there_is_time_to_hear_it(clock, left_s, waits_s):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("kv put", "Give up after this time; default 10s"),
-        ("verify digest", "Give up after this time; default 5m"),
-        ("rejoin-node", "for the node to catch up; default 15m"),
+        ("kv put", "Give up after this time (default 10s"),
+        ("verify digest", "Give up after this time (default 5m"),
+        ("rejoin-node", "default 15m"),
         ("explain rejoin-node", "default 15m"),
         ("rolling-restart", "default 2m"),
         ("runbook run", "default 2m"),

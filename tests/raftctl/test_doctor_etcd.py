@@ -100,7 +100,7 @@ def test_an_expired_authority_of_etcd_is_not_renewed_by_raftctl(tmp_path):
     (tmp_path / "ca.key").touch()
     ending = [("ca.crt", tmp_path / "ca.crt", 0.0)]
     (found,) = diagnoses(healthy(), ending_certificates=ending)
-    assert (found.rule, str(found.fix)) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")
+    assert (found.rule, str(found.fix)) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} with the tool that issued it")
 
 
 def found_in(**vitals):

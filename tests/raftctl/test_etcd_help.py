@@ -38,7 +38,7 @@ def test_every_documented_command_is_found_without_the_page(raftctl):
     inside = {group: raftctl(f"--engine etcd {group} --help").out for group in groups}
     for command in commands:
         first, _, second = SAME.get(command, command).partition(" ")
-        assert re.search(rf"^  {first} +\S|^More:.* {first}\b", listed, re.MULTILINE), command
+        assert re.search(rf"^  {first} +\S|^  also:.* {first}\b", listed, re.MULTILINE), command
         assert not second or re.search(rf"^  {second} +\S", inside[first], re.MULTILINE), command
 
 

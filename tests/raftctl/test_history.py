@@ -37,7 +37,7 @@ def test_an_election_is_listed_once_with_the_cause_that_its_winner_knows():
     seen = line(1, 1, "leader_changed", term=2, leader=2)
     won = line(2, 2, "leader_elected", term=2, leader=2, before=3, cause="leader_unreachable")
     [event] = merged([[seen, line(50, 1, "leader_changed", term=2, leader=2)], [won]])
-    assert (won["at"], "node 3, the leader before, could not be reached") == (event.at, event.cause)
+    assert (won["at"], "the previous leader, node 3, was unreachable") == (event.at, event.cause)
 
 
 def test_terms_are_in_order_whatever_the_clocks_say():

@@ -43,7 +43,7 @@ def test_the_error_for_an_argument_that_is_no_host_says_what_an_endpoint_is(raft
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     error = raftctl(f"{line} -o json", code=4).err
     assert "unknown host foo (Name or service not known)" in error
-    assert "as http://127.0.0.1:9101, or a host, which means port 9101; a context is named with -c NAME" in error
+    assert "to name a context, use -c NAME" in error
 
 
 @pytest.mark.parametrize("endpoint", ["foo:bar", "http://foo:0", "foo:70000", "ftp://foo"])

@@ -219,7 +219,7 @@ def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl
     cluster.answers("/v1/kv/colour", httpx.Response(status, html="<html>Bad Gateway</html>"), method=method)
     error = raftctl(f"{line} -o json", code=7).error
     assert (
-        f"{url(1)} answered {method} with status {status} and no explanation; it may have been carried out"
+        f"{url(1)} answered {method} with status {status} and no explanation; the change may have been carried out"
         == error["message"]
     )
     assert "check the endpoints: raftctl context list; then check with: raftctl kv get colour" == error["hint"]

@@ -242,14 +242,14 @@ def test_the_only_copy_of_the_data_is_not_to_be_moved_away(cluster, raftctl):
 
 def test_two_clusters_of_one_name_both_hold_writes(cluster, raftctl):
     stray(cluster, 3, name="demo")
-    assert "both may hold writes" in fixes(raftctl)["one-cluster"]
+    assert "each may hold writes" in fixes(raftctl)["one-cluster"]
 
 
 def test_an_empty_cluster_in_place_of_the_known_one_is_a_problem_until_it_is_accepted(cluster, raftctl):
     raftctl("status")
     for status in cluster.nodes.values():
         status["cluster_id"] = "e" * 32
-    assert "it began empty" in raftctl("status").err
+    assert "began empty" in raftctl("status").err
     assert "raftctl context use demo" in fixes(raftctl)["data-kept"]
     raftctl("context use demo")
     assert "data-kept" not in fixes(raftctl)

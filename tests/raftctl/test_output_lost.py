@@ -75,7 +75,7 @@ def test_a_receipt_that_is_not_read_does_not_change_the_result(cluster, raftctl,
 def test_a_receipt_that_cannot_be_written_is_warned_of_and_the_run_is_done(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(sys, "stdout", Broken(errno.ENOSPC))
     stderr = raftctl(LINE).err
-    assert "warning: standard output cannot be written: No space left on device; the exit code reports" in stderr
+    assert "warning: standard output cannot be written: No space left on device; the exit code still reports" in stderr
     assert ["done"] == outcomes()
 
 
@@ -92,7 +92,7 @@ def test_an_answer_that_cannot_be_written_is_one_line_and_1(cluster, raftctl, mo
 
 def test_a_change_that_was_observed_is_done_though_it_cannot_be_printed(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(sys, "stdout", Broken(errno.ENOSPC))
-    assert "the exit code reports" in raftctl("heartbeat").err
+    assert "the exit code still reports" in raftctl("heartbeat").err
 
 
 def test_the_code_of_health_is_the_same_when_its_reader_has_left(cluster, raftctl, monkeypatch):

@@ -218,7 +218,10 @@ def test_no_other_run_is_blamed_for_a_lock_that_a_proxy_may_have_taken(cluster, 
     with pytest.raises(CtlError) as caught:
         ClusterLock(client, "one", "rejoin-node").take()
     assert (caught.value.code, int(caught.value.exit_code)) == ("unclear_answer", 7)
-    assert f"{url(1)} answered PUT with status 502 and no explanation; it may have been carried out" in caught.value.message
+    assert (
+        f"{url(1)} answered PUT with status 502 and no explanation; the change may have been carried out"
+        in caught.value.message
+    )
     assert "the cluster lock may have been acquired, and expires within 120 s" in caught.value.message
 
 

@@ -117,7 +117,7 @@ def test_two_machines_with_the_same_id_form_no_cluster_and_both_addresses_are_na
     assert "node_id = 3" in error["hint"]
     assert [] == cluster.mutations
     fix = raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
-    assert fix.startswith("http://127.0.0.1:9103: stop it, correct its settings")
+    assert fix.startswith("http://127.0.0.1:9103: stop the node, correct its settings")
     assert fix.endswith("; then: raftctl init")
     rows = raftctl("status -o json").data["nodes"]
     assert [1, 2, None] == [row["node_id"] for row in rows]
@@ -274,7 +274,7 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
         f"error: the nodes are stopped, but {directory} could not be removed completely: {mounted}: Device or resource busy\n"
         in stderr
     )
-    assert "hint: remove the cause" in stderr
+    assert "hint: check whether something is mounted" in stderr
     assert ["n1", "sandbox.json"] == sorted(path.name for path in directory.iterdir())
     raftctl("dev down --purge")
     assert not directory.exists()
@@ -336,7 +336,7 @@ def test_a_time_that_is_none_is_2_whether_it_is_needed_or_not(cluster, raftctl, 
 @pytest.mark.parametrize("line", ["status --watch --interval", "top --count 1 --interval", "watch --count 1 --for"])
 def test_no_time_between_two_polls_or_for_watching_is_2(cluster, raftctl, monkeypatch, line):
     monkeypatch.setattr("time.sleep", lambda _: pytest.fail("it goes on"))
-    assert "leaves no time" in raftctl(f"{line} 0s", code=2).err
+    assert "longer than zero" in raftctl(f"{line} 0s", code=2).err
 
 
 @pytest.mark.parametrize("time", ["0", "0s"])

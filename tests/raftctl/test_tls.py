@@ -149,7 +149,7 @@ def test_an_http_endpoint_beside_an_authority_is_reached_without_the_token(raftc
     monkeypatch.setenv("RAFTCTL_TOKEN", "s3cret")
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
         ended = raftctl(f"-e {url.replace('https:', 'http:')} --cacert {authority.file} nodes")
-    assert "http is used, and no token is sent" in ended.err
+    assert "http, and no token is sent" in ended.err
     assert {authorization for _, _, authorization in node.asked} == {None}
 
 
@@ -275,7 +275,7 @@ def test_a_certificate_of_raftctl_that_ends_is_a_warning_and_a_finding_with_its_
     raftctl, authority, node, days, message
 ):
     files = authority.client("alice", begins=-100 * DAY, ends=days * DAY)
-    remedy = f"where ca.key is: raftctl cert renew client-alice; then replace {files[0]} and its key"
+    remedy = f"on the machine that has ca.key: raftctl cert renew client-alice; then replace {files[0]} and its key"
     with node.serving(authority.node(1), authority.file, ssl.CERT_NONE) as url:
         options = f"-e {url} --cacert {authority.file} {client(files)}"
         warned = raftctl(f"{options} health -o json", code=None).document["warnings"]
@@ -309,7 +309,7 @@ def test_a_port_that_ends_the_connection_may_speak_no_tls(raftctl):
         thread.start()
         stderr = raftctl(f"cert show 127.0.0.1:{listener.getsockname()[1]}", code=4).err
         thread.join(10)
-    assert "it may speak no TLS" in stderr
+    assert "may not use TLS" in stderr
 
 
 def test_the_key_is_found_beside_the_certificate(raftctl, authority, node):

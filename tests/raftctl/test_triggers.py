@@ -154,7 +154,7 @@ def test_a_severe_trigger_wants_the_name_as_well(cluster, raftctl, options):
 
 def test_a_name_that_was_given_is_not_asked_for_again(cluster, raftctl):
     stderr = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
-    assert "needs --yes as well as --confirm demo" in stderr
+    assert "--confirm demo alone is not enough" in stderr
     assert "hint: add --yes\n" in stderr
 
 

@@ -6,6 +6,7 @@
 const POLL_MS = 1000;
 const SAMPLES_MAX = 120;
 const EVENTS_MAX = 200;
+const SCALE_MIN = 100; // the least top of a graph, in entries, so that a lag of a few entries stays flat
 const TOKEN = "raft-token";
 
 const base = location.pathname.endsWith("/") ? location.pathname : location.pathname + "/";
@@ -28,13 +29,15 @@ const count = (number, one, many) => `${number.toLocaleString("en")} ${number ==
 const list = (ids) => (ids.length === 1 ? `node ${ids[0]}` : `nodes ${ids.slice(0, -1).join(", ")} and ${ids.at(-1)}`);
 const timeNow = () => new Date().toISOString().slice(11, 19); // UTC, as in the logs of the nodes
 const addressOf = (member) => member.management.replace(/^https?:\/\//i, "").replace(/\/+$/, "");
+const tolerates = (spare) => `tolerates ${spare ? count(spare, "failure", "failures") : "no failure"}`;
+const step = (text, command = "") => ({ text, command: command ? [command] : [] });
 const indexOf = (logId) => (logId ? logId.index.toLocaleString("en") : "–");
 
 function size(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  const step = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
-  const number = bytes / 2 ** (10 * step);
-  return `${number < 10 && step ? number.toFixed(1) : Math.round(number)} ${units[step]}`;
+  const unit = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  const number = bytes / 2 ** (10 * unit);
+  return `${number < 10 && unit ? number.toFixed(1) : Math.round(number)} ${units[unit]}`;
 }
 
 async function get(path, options = {}) {
@@ -67,9 +70,9 @@ function stateOf(id, member, leader) {
   if (status.recovering) return ["recovering", "warn"];
   if (status.birth === "blank") return ["blank", member.voter ? "bad" : "warn"];
   const target = leader?.replication?.[id]?.state;
-  if (target === "unreachable") return ["not reached by the leader", "bad"];
+  if (target === "unreachable") return ["unreachable from the leader", "bad"];
   if (target === "reverted") return ["lost data, excluded", "bad"];
-  if (target === "snapshot") return ["receives a snapshot", "warn"];
+  if (target === "snapshot") return ["receiving a snapshot", "warn"];
   if (status.alarms.some((alarm) => alarm.code === "state_damaged")) return [`${status.state}, damaged`, "warn"];
   if (status.out_of_service) return [`${status.state}, not verified`, "warn"];
   if (status.runtime_config?.enable_elect === false) return [`${status.state}, drained`, "warn"];
@@ -116,21 +119,20 @@ const isWorkedOn = (cluster, id) => runOf(cluster)?.nodes.includes(Number(id)) ?
 
 // What no alarm reports: a node that is missing, and a cluster without a leader.
 function troublesOf(cluster, leader) {
-  const found = leader || !cluster.voters ? [] : [{ title: "No node leads", detail: "Writes are not possible.", hint: "raftctl doctor" }];
+  const found = leader || !cluster.voters ? [] : [{ title: "No leader", detail: "Writes are not possible.", hint_steps: [step("", "raftctl doctor")] }];
   const run = runOf(cluster);
-  if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint: run.command });
+  if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint_steps: [step("", run.command)] });
   for (const [id, member] of Object.entries(cluster.members)) {
     if (isWorkedOn(cluster, id)) continue;
     const [state, className] = stateOf(id, member, leader);
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
     if (!member.status && className === "bad") {
       const ifLost = cluster.has_quorum
-        ? `if its data is gone, start it with an empty directory, then run raftctl rejoin-node ${id} --blank; if its machine is gone: raftctl replace-node ${id} --with URL`
-        : "if a majority has lost its data for good: raftctl recover plan";
-      const hint = `start its process, restart it if it hangs, or check the network; ${ifLost}`;
-      found.push({ title, detail: member.error.detail, hint });
+        ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id} --blank`), step("if its machine is gone", `raftctl replace-node ${id} --with URL`)]
+        : [step("if a majority has lost its data for good, stop the survivors and follow", "raftctl recover plan --help")];
+      found.push({ title, detail: member.error.detail, hint_steps: [step("start its process, restart it if it hangs, or check the network"), ...ifLost] });
     } else if (className === "bad" && !member.status.fatal && !member.status.alarms.length) {
-      found.push({ title, detail: "", hint: "raftctl doctor" });
+      found.push({ title, detail: "", hint_steps: [step("", "raftctl doctor")] });
     }
   }
   return found;
@@ -155,7 +157,7 @@ function checksOf(cluster, leader) {
   const absent = where((member, _, id) => stateOf(id, member, leader)[1] === "bad");
   const recovering = where(({ status }) => status?.recovering);
   const dissent = where(({ status, voter }) => voter && status && status.state !== "shutdown" && (status.leader !== leader?.node_id || status.term !== leader.term));
-  const notUp = named([absent, "missing"], [recovering.filter((id) => !absent.includes(id)), "recovering"]);
+  const notUp = named([absent, "unavailable"], [recovering.filter((id) => !absent.includes(id)), "recovering"]);
   const isSilent = (member) => !member.status && member.error.code !== "older_version";
   const stalled = where((member, target) => target && (isSilent(member) || target.state !== "replicate"));
   const slow = where((_, target, id) => target?.lag > limits.lag_max && !stalled.includes(id));
@@ -168,7 +170,7 @@ function checksOf(cluster, leader) {
   return [
     leader ? check("leader", dissent.length && `${leads}; ${named([dissent, "not following"])}`, leads) : ["leader", "no quorum", "no node leads"],
     ["quorum", hasQuorum ? "ok" : "no quorum", `${cluster.reachable} of ${cluster.voters} voters up, ${cluster.quorum} needed`],
-    ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare ? `${spare} more may fail` : hasQuorum ? "no more may fail" : "too few for writes"}`],
+    ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare || hasQuorum ? tolerates(spare) : "too few for writes"}`],
     check("replication", leader ? named([stalled, "not receiving entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
     check("recovery", named([recovering, "recovering"], [blank, "blank"], [armed, "allowed to rejoin with less data"]), "no node is recovering"),
     check("alarms", alarms.length && count(alarms.length, "alarm", "alarms"), "none"),
@@ -180,11 +182,12 @@ function checksOf(cluster, leader) {
 function curve(samples) {
   const space = "http://www.w3.org/2000/svg";
   const svg = document.createElementNS(space, "svg");
-  const top = Math.max(1, ...samples.map((lag) => lag ?? 0));
+  const peak = Math.max(...samples.map((lag) => lag ?? 0));
+  const top = Math.max(SCALE_MIN, peak);
   svg.setAttribute("viewBox", `0 0 ${SAMPLES_MAX - 1} 20`);
   svg.setAttribute("preserveAspectRatio", "none");
   svg.setAttribute("role", "img");
-  svg.setAttribute("aria-label", `at most ${count(top, "entry", "entries")} in the last two minutes`);
+  svg.setAttribute("aria-label", "lag in the last two minutes");
   let points = [];
   const draw = () => {
     const line = document.createElementNS(space, "polyline");
@@ -197,7 +200,7 @@ function curve(samples) {
     else points.push(`${SAMPLES_MAX - samples.length + place},${(19 - (18 * lag) / top).toFixed(1)}`);
   });
   draw();
-  return svg;
+  return [svg, element("small", `peak in 2 min: ${peak.toLocaleString("en")}`)];
 }
 
 function linkTo(id, member, asked) {
@@ -223,7 +226,7 @@ function rowOf(id, member, leader, asked) {
   const samples = [...(lags.get(id) ?? []), lag].slice(-SAMPLES_MAX);
   lags.set(id, samples);
   const behind = element("td", lag === null ? "unknown" : lag === 0 ? "no\u00a0lag" : count(lag, "entry", "entries"));
-  if (samples.some((sample) => sample)) behind.append(curve(samples));
+  if (samples.some((sample) => sample)) behind.append(...curve(samples));
   const [state, className] = stateOf(id, member, leader);
   const shown = element("td", state, state === "leader" ? "good leads" : className);
   shown.append(...progressOf(id, status, leader));
@@ -233,7 +236,7 @@ function rowOf(id, member, leader, asked) {
     element("td", status?.term ?? "–"),
     element("td", indexOf(status?.applied)),
     behind,
-    element("td", status?.building_snapshot ? "being built" : indexOf(status?.snapshot)),
+    element("td", status?.building_snapshot ? "in progress" : indexOf(status?.snapshot)),
     element("td", status ? size(status.free_bytes) : "–"),
     element("td", status?.version ?? "–"),
   );
@@ -245,10 +248,18 @@ function rowOf(id, member, leader, asked) {
   return row;
 }
 
-function alarmItem({ title, from, node, code, detail, hint }) {
+const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+function alarmItem({ title, from, node, code, detail, hint, hint_steps }) {
   const item = element("li");
   item.append(element("strong", title ?? `Node ${from}: ${code}`), element("div", node && String(node) !== from ? `node ${node}: ${detail}` : detail));
-  if (hint) item.append(element("div", `What to do: ${hint}`));
+  const steps = hint_steps ?? (hint ? [step(hint)] : []); // a node before 0.4.0 sends only text
+  if (steps.length) item.append(element("div", "What to do:", "quiet"));
+  for (const { text, command } of steps) {
+    const line = element("div", text && command.length ? `${text}: ` : text, "step");
+    if (command.length) line.append(element("code", command.length === 1 ? command[0] : command.map(quoted).join(" ")));
+    item.append(line);
+  }
   return item;
 }
 
@@ -257,7 +268,7 @@ function scrubOf({ scrub }) {
   if (!scrub) return "";
   const groups = [[scrub.equal, "equal to"], [scrub.differing, "different from"], [scrub.not_comparable, "not comparable with"]];
   const found = groups.filter(([ids]) => ids.length).map(([ids, words]) => `${words} ${list(ids)}`);
-  return `. At ${scrub.finished_at.slice(11, 19)} its data were ${found.join(", and ") || "read without an error"}.`;
+  return `. At ${scrub.finished_at.slice(11, 19)} its data was ${found.join(", and ") || "read without an error"}.`;
 }
 
 function show(cluster) {
@@ -265,8 +276,7 @@ function show(cluster) {
   const leader = leaderOf(cluster);
   const checks = checksOf(cluster, leader);
   const worst = checks.some(([, state]) => state === "no quorum") ? "NO QUORUM" : checks.some(([, state]) => state !== "ok") ? "degraded" : "ok";
-  const spare = cluster.failure_tolerance ? `${cluster.failure_tolerance} more may fail` : "no more may fail";
-  const writes = worst === "NO QUORUM" ? "writes are not possible" : spare;
+  const writes = worst === "NO QUORUM" ? "writes are not possible" : tolerates(cluster.failure_tolerance);
   document.title = `${worst === "ok" ? "" : `${worst}: `}${cluster.cluster}`;
   byId("title").textContent = `Cluster ${cluster.cluster}`;
   byId("summary").textContent = cluster.voters
@@ -275,7 +285,7 @@ function show(cluster) {
   byId("summary").className = { ok: "good", degraded: "warn" }[worst] ?? "bad";
   const run = runOf(cluster);
   byId("run").hidden = !run?.running;
-  byId("run").textContent = run ? `${run.text}; nothing to do, unless it was killed` : "";
+  byId("run").textContent = run ? `${run.text}; nothing to do unless that command was killed` : "";
   byId("source").textContent = `As seen by node ${cluster.asked} at ${timeNow()} UTC${scrubOf(cluster.view ?? {})}`;
   byId("members").tBodies[0].replaceChildren(
     ...Object.entries(cluster.members).map(([id, member]) => rowOf(id, member, leader, cluster.asked)),
@@ -322,8 +332,8 @@ const SENTENCES = {
   term: ({ term }) => `term ${term} began`,
   snapshot: ({ upto }, node) => upto && `node ${node} has a snapshot up to ${indexOf(upto)}`,
   purge: ({ upto }, node) => upto && `node ${node} purged its log up to ${indexOf(upto)}`,
-  revert: ({ node, armed }) => (armed ? `node ${node} may rejoin with less data, once` : `node ${node} has no permission to rejoin with less data any more`),
-  alarm: ({ raised, code }, node) => `node ${node}: alarm ${code} ${raised ? "was raised" : "has ended"}`,
+  revert: ({ node, armed }) => (armed ? `node ${node} may rejoin with less data, once` : `node ${node} may no longer rejoin with less data`),
+  alarm: ({ raised, code }, node) => `node ${node}: alarm ${code} ${raised ? "was raised" : "was cleared"}`,
 };
 
 async function follow(node) {
@@ -413,7 +423,7 @@ async function run() {
       document.body.classList.add("stale");
       byId("summary").className = "bad";
       byId("summary").textContent = error instanceof TypeError || error.name === "TimeoutError"
-        ? `This node does not answer${answeredAt ? `. What follows is of ${answeredAt}; the links lead to the other nodes.` : "."}`
+        ? `This node does not answer${answeredAt ? `. The data below is from ${answeredAt}. The links in the table lead to the other nodes.` : "."}`
         : error.message;
     }
     await untilNext();
