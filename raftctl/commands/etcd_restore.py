@@ -40,6 +40,7 @@ from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
 
 _PLAIN: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
+_NAME_EACH: Final = "name each member with --member NAME=PEER-URL,CLIENT-URL"
 _FORGETS_S: Final = 10.0
 """Until a follower has forgotten a leader that has just died."""
 
@@ -53,9 +54,7 @@ def restore_etcd(
         hint = Advice(
             Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
         )
-        raise CtlError(
-            "config", "a restore of etcd needs a context, in which raftctl keeps the numbers of the members", hint=hint
-        )
+        raise CtlError("config", "a restore of etcd needs a context, which keeps the numbers of the members", hint=hint)
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     client = session.etcd
@@ -68,11 +67,7 @@ def restore_etcd(
         if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either
             raise error
         if snapshot is None:
-            error = CtlError(
-                error.code,
-                f"no member answers, so there is no survivor to restore from: {error.message}",
-                hint=FROM_A_DATABASE,
-            )
+            error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
             raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
     numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     listed = client.listed_members()
@@ -200,13 +195,10 @@ def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
 def _check_members(members: Sequence[Member]) -> None:
     """Names and URLs may come from a file, and reach the shells of other machines."""
     if not members:
-        raise usage("the members are not known", "name each member with --member NAME=PEER-URL,CLIENT-URL")
+        raise usage("the members are not known", _NAME_EACH)
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
     for word in words:
         if _PLAIN.fullmatch(word) is None:
-            raise usage(
-                f"{word!r} cannot be the name or a URL of a member",
-                "name each member with --member NAME=PEER-URL,CLIENT-URL",
-            )
+            raise usage(f"{word!r} cannot be the name or a URL of a member", _NAME_EACH)
         if words.count(word) > 1:
             raise usage(f"two members have {word}", "name each member once, with addresses of its own")

@@ -36,8 +36,6 @@ def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
             files |= {"cert": authority.with_name(f"{_CLIENT}.crt"), "key": authority.with_name(f"{_CLIENT}.key")}
         for name, path in files.items():
             if getattr(flags, name) is None and not path.is_file():
-                raise usage(
-                    f"{path} does not exist, although kubeadm normally puts it there", f"name the file: --{name} FILE"
-                )
+                raise usage(f"kubeadm's file {path} does not exist", f"name the file: --{name} FILE")
         found = found.but(**files)
     return flags.over(found)

@@ -54,7 +54,9 @@ def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_prin
         plane.done("context", "remove", "cp")  # as if raftctl were installed only now
         plane.done("context", "add", "cp", "--from-kubeadm", str(plane.manifest(1)), "--request-timeout", "2s")
         line = f"raftctl backup restore {copy} --override snapshot-intact --override members-known"
-        plane.follow(re.search(r"raftctl runs resume \S+", plane.follow(line, code=9, types=False))[0])
+        waiting = plane.follow(line, code=9, types=False)
+        assert "the lock cannot be read" in waiting
+        plane.follow(re.search(r"raftctl runs resume \S+", waiting)[0])
         assert keys(plane) == ["key-1"]
         assert plane.data("status")["failure_tolerance"] == 1
         assert not [*tmp_path.glob("state/runs/*.members")]

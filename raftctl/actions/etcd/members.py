@@ -46,12 +46,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         seen=lambda after: f"{url} is a learner" if has_peer_url(after, url) else None,
         findings=[
             has_leader(observed),
-            finding(
-                "not-a-member",
-                not has_peer_url(observed, url),
-                f"peer URLs: {listed(places)}",
-                "no member has this peer URL",
-            ),
+            finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "an unused peer URL"),
             finding(
                 "name-free",
                 not same,

@@ -49,9 +49,7 @@ _KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str,
         [((3, 4, 0), (3, 4, 38)), ((3, 5, 0), (3, 5, 23)), ((3, 6, 0), (3, 6, 5))],
         Severity.INFO,
         "in which defragmenting a member that is catching up can corrupt data",
-        Advice(
-            _UPDATE, "until then, defragment only with this command, which checks for lagging members", Command("defragment")
-        ),
+        Advice(_UPDATE, "until then, let raftctl check for such a member when you defragment", Command("defragment")),
     ),
     (
         [((3, 4, 0), (3, 4, 35)), ((3, 5, 0), (3, 5, 17))],

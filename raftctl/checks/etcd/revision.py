@@ -7,9 +7,14 @@ from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.observation import Observation
 
 
+def highest_revision(observed: Observation) -> int:
+    """Return the highest revision of the members that answer; 0 if none does."""
+    return max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
+
+
 def went_back(observed: Observation) -> str:
     """Return the evidence that the revision has gone back."""
-    now = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
+    now = highest_revision(observed)
     return f"the revision went back from {observed.went_back_from} to {now}, so members have started empty or were restored"
 
 

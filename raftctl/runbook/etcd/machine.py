@@ -167,7 +167,6 @@ def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
     Raises:
         CtlError: refused.
     """
-    if DRIVERS_WORK not in run.overrides and (
-        error := refusal([drivers_work(run.session, machines, needs)], "stop the member")
-    ):
+    findings = [] if DRIVERS_WORK in run.overrides else [drivers_work(run.session, machines, needs)]
+    if error := refusal(findings, "stop the member"):
         raise error

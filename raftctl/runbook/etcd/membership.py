@@ -134,9 +134,7 @@ def add_new(run: Run, state: ExchangeState) -> str:
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
     if member.name and "wipe" in run.progress.done:
-        message = (
-            f"{member.name} was started as {member.id:x} outside this run, and this run has emptied its directory since"
-        )
+        message = f"{member.name} was started as {member.id:x} elsewhere, and then this run emptied its directory"
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):
         raise CtlError(
@@ -174,9 +172,7 @@ def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
     found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
     hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
     if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
-        raise CtlError(
-            "needs_attention", "too few members returned a hash, so the data could not be compared", hint=see("status")
-        )
+        raise CtlError("needs_attention", "too few members returned a hash to compare the data", hint=see("status"))
     digest, *others = {*hashes.values()}
     if others:
         raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint=Command("verify digest"))

@@ -78,12 +78,7 @@ class EtcdReplace(Runbook):
             what=f"replace node {old} of cluster {observed.cluster} with {name}",
             findings=[
                 *findings,
-                finding(
-                    "new-member",
-                    is_free,
-                    "the name or the peer URL is in use" if not is_free else "the name and the peer URL are free",
-                    "no member has this name or peer URL",
-                ),
+                finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL"),
             ],
             steps=[*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"],
             node=old,

@@ -24,6 +24,7 @@ import msgspec
 from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.restore import best_copy, left_out_stopped, no_new_writes, old_cluster_stopped, quorum_lost
+from raftctl.checks.etcd.revision import highest_revision
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd import sightings
@@ -126,8 +127,7 @@ class EtcdRestore(Runbook):
         if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
             rules.append(quorum_lost(observed))
         if not state.had_quorum and state.known_revision is not None:  # else the plan has accepted the loss of new writes
-            answered = [status.etcd.revision for status in observed.statuses if status.etcd]
-            revision = max([run.session.etcd.identity.known.revision, *answered])
+            revision = max(run.session.etcd.identity.known.revision, highest_revision(observed))
             rules.append(no_new_writes(revision, max(state.known_revision, state.saved_revision), run.run_id))
         return rules
 
@@ -138,14 +138,8 @@ class EtcdRestore(Runbook):
     def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
         """`why_no_undo` decides whether an undo begins. This ends one during which the new cluster has formed."""
         serves = self._is_undoing and self._cluster_id in self._clusters(run).values()
-        return [
-            finding(
-                "not-serving",
-                not serves,
-                f"the restored cluster {'answers' if serves else 'has not formed'}",
-                "the restored cluster has not formed",
-            )
-        ]
+        wanted = "the restored cluster has not formed"
+        return [finding("not-serving", not serves, "the restored cluster answers" if serves else wanted, wanted)]
 
     def _is_latest(self, run: Run) -> Finding:
         successor = self._successor(run)
@@ -162,15 +156,10 @@ class EtcdRestore(Runbook):
         for one in later:
             if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
                 return f"run {one.run_id}"
-        counts = Counter(cluster for node, cluster in self._sighted(run) if node not in self.state.strangers)
-        for cluster, count in counts.items():
-            if (
-                self.state.old_id not in {"", cluster}
-                and cluster != self._cluster_id
-                and count >= majority(len(self._nodes))
-            ):
-                return f"the restore that made cluster {cluster}"
-        return None
+        ours, strangers = {self.state.old_id, self._cluster_id}, self.state.strangers
+        counts = Counter(cluster for node, cluster in self._sighted(run) if cluster not in ours and node not in strangers)
+        others = [cluster for cluster, count in counts.items() if count >= majority(len(self._nodes))]
+        return f"the restore that made cluster {others[0]}" if others and self.state.old_id else None
 
     # -- steps -------------------------------------------------------------------------------------
 

@@ -15,7 +15,8 @@ import msgspec
 from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopped, members_known, quorum_lost, same_cluster
-from raftctl.checks.findings import Finding, LockHolder, finding, unknown
+from raftctl.checks.etcd.revision import highest_revision
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, unknown
 from raftctl.checks.member_rules import no_lock
 from raftctl.client.etcd.messages import Member, Place
 from raftctl.client.etcd.naming import initial_cluster_of
@@ -37,6 +38,13 @@ BUMP: Final = 1_000_000_000
 """etcd's own advice: more than a week of writes at 1500 a second."""
 _LOG_BYTES: Final = 64_000_000
 """etcd allocates each file of its log whole. A running member has a second one ready."""
+_LOCK_UNKNOWN: Final = Finding(
+    rule="no-lock",
+    verdict=Verdict.WARN,
+    measured="no member answers, so the lock cannot be read",
+    threshold="no other run is in progress",
+    overridable=True,
+)
 
 
 class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -143,14 +151,10 @@ def restores(cluster: str) -> list[RunFile]:
 
 def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
     """Return the plan; see `Runbook.plan`."""
-    cluster, best, file, nodes = (
-        session.settings.context_name or "",
-        best_copy(observed),
-        params.file,
-        sorted(params.members),
-    )
+    cluster, best = session.settings.context_name or "", best_copy(observed)
+    file, nodes = params.file, sorted(params.members)
     running, earlier = listening(params.members), restores(cluster)
-    present = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
+    present = highest_revision(observed)
     given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]  # also for the same file twice
     known = max(present, session.etcd.identity.known.revision)
     highest = max(known, file.revision if file else 0, *given)
@@ -177,13 +181,9 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         _has_space((size + _LOG_BYTES) * (len(nodes) + 1) + size),
         drivers_work(session, machines, Needs(load_bytes=state.load_bytes)),
         finding(
-            "no-other-restore",
-            not unfinished,
-            f"unfinished restores: {listed(unfinished)}",
-            "no other restore is unfinished",
-            overridable=True,
+            "no-other-restore", not unfinished, f"unfinished: {listed(unfinished)}", "no other restore", overridable=True
         ),
-        no_lock(observed, NO_NODE, lock_holder),
+        no_lock(observed, NO_NODE, lock_holder) if observed.statuses else _LOCK_UNKNOWN,
     ]
     source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
     bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
