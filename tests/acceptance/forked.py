@@ -13,9 +13,10 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from multiprocessing.connection import Connection
+from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Self
 
@@ -23,6 +24,8 @@ import raftctl
 from raftctl.__main__ import main
 
 _SERVER = multiprocessing.get_context("forkserver")
+_STATUS = threading.Lock()
+"""Each start reads the status of all processes. Of two threads that read one at the same time, the second gets 255."""
 _MODULES = [one.name for one in pkgutil.walk_packages(raftctl.__path__, "raftctl.")]
 _LIBRARIES = (
     *("anyio", "certifi", "cryptography.x509", "encodings.idna", "httpcore", "tomli", "tomlkit", "typer.rich_utils"),
@@ -67,7 +70,8 @@ class Forked:
         reading, writing = _SERVER.Pipe(duplex=False)
         with reading, writing:
             self._process = _SERVER.Process(target=_child, args=([*words], dict(env), writing, errors, before))
-            self._process.start()
+            with _STATUS:
+                self._process.start()
             self.lines = os.fdopen(os.dup(reading.fileno()), encoding="utf-8", errors="replace")
         self.pid = self._process.pid
 
@@ -80,14 +84,19 @@ class Forked:
         self.lines.close()
 
     def send_signal(self, number: int) -> None:
-        if self._process.exitcode is None:
+        if self._exit_code() is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
     def wait(self) -> int:
         """Return the exit code, or the negative number of the signal that ended the process."""
-        self._process.join()
-        return self._process.exitcode
+        while (code := self._exit_code()) is None:
+            wait([self._process.sentinel], timeout=1)  # another thread may read the status first
+        return code
+
+    def _exit_code(self) -> int | None:
+        with _STATUS:
+            return self._process.exitcode
 
 
 def run(
