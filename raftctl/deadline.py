@@ -78,12 +78,16 @@ class Deadline:
         """Return the deadline of a wait that this one may shorten; its `seconds` are those to announce."""
         return Deadline(min(most_s, self.seconds, math.ceil(min(most_s, self.left_s))))
 
-    def server_wait_s(self, most_s: float) -> float:
+    def server_wait_s(self, most_s: float, *, is_needed: bool = False) -> float:
         """How long a node may hold back its reply (`?wait=`) so that the reply still arrives in
         time; 0: it must not.
+
+        Args:
+            is_needed: The request has no result without a wait. The one try of `--timeout 0` then
+                gets `most_s`.
         """
         if self.seconds <= 0.0:
-            return 0.0
+            return most_s * is_needed
         return min(most_s, max(self.left_s / 2, self.left_s - _TO_ANSWER_S))
 
     @contextmanager

@@ -91,5 +91,5 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     for barrier in [barrier for barrier in leader.barriers if now >= barrier.deadline]:
         leader.barriers.remove(barrier)
         holders = sorted(peer.node_id for peer in _holders(state, leader, barrier.log_id.index))
-        detail = f"the barrier at entry {barrier.log_id.index} is held by {node_list(holders)} only"
+        detail = f"too few voters hold the barrier at entry {barrier.log_id.index}: it is on {node_list(holders)}"
         out.respond(barrier.ticket, Refusal(RefusalCode.TIMED_OUT, detail, state.me.node_id, extra={"held_by": holders}))

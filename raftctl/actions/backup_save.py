@@ -49,7 +49,7 @@ _LAST_TRY_S: Final = 2.0
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
 _RECORD_TRIES: Final = 20
-_NO_QUORUM: Final = frozenset({"no_leader", "no_quorum"})
+_NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
 _LOST: Final = frozenset(
     {
         *("backup_not_found", "busy", "unreachable", "raft_stopped", "recovering", "blank", "shutting_down", "fatal"),
@@ -414,7 +414,7 @@ class Saver:
 
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup; None: it is still being made."""
-        wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S)
+        wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S, is_needed=True)
         try:
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
         except CtlError as error:

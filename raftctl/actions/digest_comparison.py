@@ -166,7 +166,7 @@ def _why(observed: Observation, node: int) -> str:
 
 
 def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
-    return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
+    return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))
 
 
 def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
@@ -198,7 +198,8 @@ def check_allowed(answers: Answers) -> None:
 def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
     left = ROUNDS_MAX
     while True:
-        mark = session.engine.barrier([], digest=True, expect=None, wait_s=session.deadline.server_wait_s(MARK_WAIT_S))
+        wait_s = session.deadline.server_wait_s(MARK_WAIT_S, is_needed=True)
+        mark = session.engine.barrier([], digest=True, expect=None, wait_s=wait_s)
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
         answers = _at(session, nodes, mark.log_id.index)
         left -= 1

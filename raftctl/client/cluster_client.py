@@ -434,6 +434,8 @@ class HttpClusterClient:
 def _no_answer(silent: Sequence[CtlError]) -> CtlError:
     if len(silent) == 1 or all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in silent):
         return silent[0]
+    if late := next((error for error in silent if isinstance(error, NoTimeLeftError)), None):
+        return late  # that node may be well, so it is not true that no node answers
     return no_node_answers([(error.message, error.hint) for error in silent], check_with=Command("status"))
 
 

@@ -91,6 +91,12 @@ def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, t
     assert shared.raftctl("backup", "get", str(file), "piped").stdout == "value"
 
 
+def test_the_one_try_of_timeout_0_waits_until_the_backup_is_made(shared: Cluster, tmp_path: Path):
+    shared.put("once", b"value" * 100_000)
+    shared.raftctl("backup", "save", str(tmp_path / "once.raftbackup"), "--timeout", "0")
+    shared.raftctl("kv", "delete", "once")
+
+
 def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_path: Path):
     shared.put("early", b"v")
     node = shared.leader()  # a follower may still hold the backup of another test

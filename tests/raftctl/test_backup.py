@@ -356,6 +356,11 @@ def test_nodes_that_stay_busy_are_named_as_busy(cluster, raftctl, clock, tmp_pat
     assert "busy with another backup" in error["message"]
 
 
+def test_a_backup_is_asked_for_again_after_a_change_of_leader(cluster, raftctl, clock, tmp_path):
+    cluster.answers("/v1/backup-stream", problem(421, "not_leader"), problem(403, "forbidden"))
+    raftctl(f"backup save {tmp_path}/new --node 2", code=12)
+
+
 RECORD = BackupRecord(
     taken_at="2026-01-01T00:00:00Z",
     last_log_id=RecordedLogId(1, 1, 9),

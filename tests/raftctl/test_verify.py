@@ -4,6 +4,7 @@ down?
 
 from __future__ import annotations
 
+import re
 import sys
 
 import httpx
@@ -57,6 +58,15 @@ def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
     assert (data["marked"], data["equal"]) == (True, True)
     ((_, node, path, body),) = cluster.mutations
     assert (node, path, body["digest"]) == (1, "/v1/barrier", True)
+
+
+def test_the_one_try_of_timeout_0_leaves_the_nodes_time_for_the_mark(cluster, raftctl):
+    cluster.nodes[3]["applied"] = log_id(99)
+    raftctl("verify digest --timeout 0")
+    waits = [
+        path.partition("wait=")[2] for _, _, path, _ in cluster.requests if path.startswith(("/v1/barrier", "/v1/digest"))
+    ]
+    assert all(re.search("[1-9]", wait.partition("&")[0]) for wait in waits)
 
 
 def test_nodes_at_different_entries_compute_one_digest_each(cluster, raftctl):
