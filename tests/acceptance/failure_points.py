@@ -19,12 +19,12 @@ from __future__ import annotations
 
 import abc
 import argparse
+import functools
 import itertools
 import os
 import random
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -32,8 +32,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Ran, missing, wait_until
-from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call
+import httpx
+
+from tests.acceptance import forked
+from tests.acceptance.cluster import CALM, Cluster, Load, Ran, missing, wait_until
+from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call, plant
 from tests.acceptance.service import with_commands
 
 MEANWHILE = ("nothing", "node started by hand", "another voter dies", "a colleague finishes")
@@ -41,6 +44,11 @@ THEN = ("the same command", "runs resume", "runs abort", "doctor --fix")
 SURE = ("--yes", "--confirm", "demo", "-o", "json", "--timeout", f"{WAIT_S:g}s")
 _FIX = ("doctor", "--fix", "--rebuild-interval", "0")
 _KILLED = -signal.SIGKILL
+_RAFT = CALM | {"heartbeat_interval_ms": 250}
+"""Few heartbeats, as the nodes are idle for most of a campaign."""
+_TRIES = 4
+"""An election between `prepare` and the run can change its steps, so that it passes a place by."""
+forked.preload("tests.acceptance.faulty_raftctl", "tests.acceptance.cluster")
 
 
 class Case(NamedTuple):
@@ -60,14 +68,15 @@ def cases(places, rng, *, is_all=False):
 class Subject(abc.ABC):
     """One runbook with one driver, on a cluster of three voters that is kept from case to case.
 
-    A subclass says what is typed, and how its effect shows on the nodes. One for another engine
-    also replaces the methods below "the cluster".
+    A subclass says what is typed, and how its effect shows on the nodes.
     """
 
     count = 3
+    is_automatic = True
+    """Whether `doctor --fix` finishes its runs."""
 
     def __init__(self, directory, driver):
-        self.cluster, self.driver = Cluster(directory, self.count, **CALM), driver
+        self.cluster, self.driver = Cluster(directory, self.count, **_RAFT), driver
         self.target = self.other = self.load = None
 
     @abc.abstractmethod
@@ -126,6 +135,15 @@ class Subject(abc.ABC):
             node.start()
         assert node.post("/v1/node/start-raft").is_success
 
+    def start_empty(self, node):
+        self.kill(node)
+        shutil.rmtree(node.data, ignore_errors=True)
+        self.start(node)
+
+    def campaign_again(self):
+        for node in self.cluster:
+            assert node.client.patch("/v1/runtime-config", json={"enable_elect": True}).is_success
+
     def kill(self, node):
         if node.answers():
             os.kill(int(self.pid_file(node).read_text().split()[0]), signal.SIGKILL)
@@ -137,30 +155,32 @@ class Subject(abc.ABC):
         self.load.more(2)
         assert [missing(self.load, node) for node in self.members] == [[] for _ in self.members]
         assert len({node.status()["cluster_id"] for node in self.members}) == 1
-        self.cluster.raftctl("verify", "digest")
+        assert (ran := self.raftctl("verify", "digest")).code == 0, ran.transcript()
 
     # -- the operator
 
     def raftctl(self, *words, case=None, machine="own"):
         """Run raftctl with the fault of a case, and check what holds for every command."""
         cluster = self.cluster
-        fault = [cluster.directory / "places", *(case[:2] if case else ("", "")), self.pid_file(self.target)]
-        done = subprocess.run(
-            [sys.executable, "-m", "tests.acceptance.faulty_raftctl", *map(str, [*fault, *words]), *SURE],
-            cwd=cluster.directory,
-            env=cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=4 * DEADLINE_S,
-            check=False,
+        log = cluster.directory / "places"
+        log.write_text("")
+        fault = functools.partial(
+            plant, cluster.directory, log, *(case[:2] if case else ("", "")), self.pid_file(self.target)
+        )
+        done = forked.run(
+            [*map(str, words), *SURE], cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)), fault
         )
         ran = Ran([*map(str, words)], done.returncode, done.stdout, done.stderr)
         cluster.ran.append(ran)
         assert ran.code != 1, ran.transcript()
-        if ran.code != _KILLED and words[0] != "doctor":
+        if ran.code != _KILLED and words[0] not in {"doctor", "verify"} and words[1] not in {"list", "plan"}:
             assert {"run", "step", "retry", "next"} <= (ran.error if ran.code else ran.data).keys(), ran.transcript()
         return ran
+
+    @property
+    def passed(self):
+        """The places that the last command has passed."""
+        return (self.cluster.directory / "places").read_text().split()
 
     def last_run(self):
         journals = sorted(
@@ -170,42 +190,63 @@ class Subject(abc.ABC):
 
     def places(self):
         """Return the places of an undisturbed run."""
-        log, words = self.cluster.directory / "places", self.prepare()
-        log.write_text("")
+        words = self.prepare()
         assert (ran := self.raftctl(*words)).code == 0, ran.transcript()
         assert self.has_effect()
-        found = log.read_text().split()
+        found = self.passed
         self.heal(words)
         return found
 
     def heal(self, words):
         """Stop the faults: machines that were off come back. `doctor --fix` must do the rest."""
-        for node in self.members:
-            if not node.answers():
-                self.start(node)
-        for machine in ("colleague", "own"):
-            for _ in range(4):
-                if (
-                    not (self.cluster.directory / machine).exists()
-                    or (ran := self.raftctl(*_FIX, machine=machine)).code == 0
-                ):
+        self.start_all()
+        machines = [machine for machine in ("colleague", "own") if (self.cluster.directory / machine).exists()]
+        if not self.is_automatic:
+            for machine in machines:
+                self.resume_runs(machine)
+            self.finish_by_hand(words)
+        for machine in machines:
+            for _ in range(_TRIES):
+                if (ran := self.raftctl(*_FIX, machine=machine)).code == 0:
                     break
-                self.finish_by_hand(words, machine)
+                if not self.is_automatic:
+                    self.resume_runs(machine)
             else:
                 raise AssertionError(f"doctor --fix does not heal the cluster\n{ran.transcript()}")
         self.check_healed()
         shutil.rmtree(self.cluster.directory / "colleague", ignore_errors=True)
 
-    def finish_by_hand(self, words, machine):  # noqa: B027 (most runbooks need nothing)
-        """Do what `doctor --fix` leaves to a person. Nothing may be left of this runbook."""
+    def start_all(self):
+        for node in self.cluster:
+            if not node.answers():
+                self.start(node)
+
+    def resume_runs(self, machine):
+        for run in self.raftctl("runs", "list", machine=machine).data["items"]:
+            if run["resumable"]:
+                self.raftctl("runs", "resume", run["run"], machine=machine)
+
+    def finish_by_hand(self, words):  # noqa: B027 (most runbooks need nothing)
+        """Do what is left to a person after every run has ended."""
 
 
 def try_case(subject, case):
     """Run one case, and return the exit codes of its commands."""
+    for _ in range(_TRIES):
+        if codes := _try_once(subject, case):
+            return codes
+    raise AssertionError(f"no run has come to {case.place}")
+
+
+def _try_once(subject, case):
+    """Return None if the run has not come to the place of the fault."""
     words = subject.prepare()
     target, other = subject.target, subject.other
     ran_before = subject.engine_run(target) is not None
     results = [subject.raftctl(*words, case=case)]
+    if case.place not in subject.passed:
+        subject.heal(words)
+        return None
     is_off = case.fault == "machine off"
     _judge(subject, results[0], must_run=ran_before and not is_off)
     if results[0].code != 0:
@@ -293,8 +334,7 @@ class Restart(Subject):
 
 class Drain(Subject):
     def prepare(self):
-        for node in self.cluster:
-            assert node.client.patch("/v1/runtime-config", json={"enable_elect": True}).is_success
+        self.campaign_again()
         self.target, self.other = self.cluster.leader(), self.cluster.followers()[0]
         return "drain", self.target.node_id
 
@@ -307,6 +347,7 @@ class Replace(Subject):
     """The fourth node is the spare one. `target` is the new voter, as the cluster comes to rest on it."""
 
     count = 4
+    is_automatic = False
 
     def begin(self):
         self.cluster.start()
@@ -324,9 +365,8 @@ class Replace(Subject):
     def prepare(self):
         members = self.members
         (self.target,) = (node for node in self.cluster if node not in members)
-        self.kill(self.target)
-        shutil.rmtree(self.target.data, ignore_errors=True)
-        self.start(self.target)
+        if self.target.status()["bootstrap_state"] != "blank":
+            self.start_empty(self.target)
         self._old = self.cluster.leader(among=[node.node_id for node in members])
         self.other = next(node for node in members if node is not self._old)
         return "replace-node", self._old.node_id, "--with", self.target.member
@@ -334,29 +374,68 @@ class Replace(Subject):
     def has_effect(self):
         return self.target in self.members and self._old not in self.members
 
-    def heal(self, words):
-        if not self.target.answers():
-            self.start(self.target)
-        for node in self.cluster:
-            if not node.answers():
-                self.start(node)
-        for machine in ("colleague", "own"):
-            if (self.cluster.directory / machine).exists():
-                self.finish_by_hand(words, machine)
+    def finish_by_hand(self, words):
         for node in self.cluster:
             if node not in self.members:
-                self.kill(node)
-                shutil.rmtree(node.data, ignore_errors=True)
-                self.start(node)
-        super().heal(words)
+                self.start_empty(node)
 
-    def finish_by_hand(self, words, machine):
-        """A change of members is never automatic."""
-        for run in self.cluster.raftctl(
-            "runs", "list", "-o", "json", more={"RAFTCTL_STATE": str(self.cluster.directory / machine)}
-        ).data["items"]:
-            if run["resumable"]:
-                self.raftctl("runs", "resume", run["run"], machine=machine)
+
+class Recover(Subject):
+    """`recover finish` after the loss of both followers. `target` and `other` are their new machines."""
+
+    is_automatic = False
+
+    def prepare(self):
+        cluster, plan = self.cluster, self.cluster.directory / "plan.json"
+        survivor, (self.target, self.other) = cluster.leader(), cluster.followers()
+        self.kill(self.other)
+        self.load.more(2)  # from here on every acknowledged write is on the survivor
+        self.kill(self.target)
+        self.kill(survivor)
+        report = cluster.directory / "report.json"
+        report.write_text(cluster.raft_engine("inspect", survivor.data, "-o", "json").stdout)
+        lost = [word for node in (self.target, self.other) for word in ("--lost", f"{node.node_id}=destroyed")]
+        plan.unlink(missing_ok=True)
+        assert (ran := self.raftctl("recover", "plan", report, *lost, "--to", plan)).code == 0, ran.transcript()
+        cluster.raft_engine("new-cluster", "--config", survivor.config, "--plan", plan, "--confirm", cluster.name)
+        for node in (self.target, self.other):
+            shutil.rmtree(node.data)
+        cluster.start()
+        return "recover", "finish", plan, "--add", self.target.member, "--add", self.other.member
+
+    def has_effect(self):
+        return len(self.target.status()["membership"]["configs"][-1]) == self.count
+
+    def finish_by_hand(self, words):
+        """An aborted run leaves the cluster with one voter."""
+        assert (ran := self.raftctl(*words)).code == 0, ran.transcript()
+
+
+class File(Restart):
+    """A runbook in a TOML file, with a step of each kind that can be rolled back."""
+
+    is_automatic = False
+    TEXT = """
+name = "patch"
+parameters.host = {}
+steps = [
+    { do = "drain", nodes = "{host}" },
+    { do = "command", nodes = "{host}", run = "touch patched", undo = "rm -f patched" },
+    { do = "restart", nodes = "{host}" },
+    { do = "undrain", nodes = "{host}" },
+]
+"""
+
+    def prepare(self):
+        self.campaign_again()
+        super().prepare()
+        (self.cluster.directory / "patch.toml").write_text(self.TEXT)
+        (self.cluster.directory / "patched").unlink(missing_ok=True)
+        return "runbook", "run", "patch.toml", "--set", f"host={self.target.node_id}"
+
+    def has_effect(self):
+        is_patched = (self.cluster.directory / "patched").exists()
+        return is_patched and super().has_effect() and self.target.status()["runtime_config"]["enable_elect"]
 
 
 SUBJECTS = {
@@ -368,6 +447,8 @@ SUBJECTS = {
     "restart-command": (Restart, "command"),
     "drain": (Drain, "http"),
     "replace": (Replace, "http"),
+    "recover": (Recover, "http"),
+    "file": (File, "http"),
 }
 
 
@@ -386,7 +467,7 @@ def _try_all(name, options):
                     codes = try_case(subject, case)
                     print(f"{name}: {', '.join(case)}: exit codes {codes}, {time.monotonic() - begun:.0f} s", flush=True)
                     passed += 1
-                except AssertionError as error:
+                except (AssertionError, httpx.HTTPError) as error:
                     earlier = "\n".join(ran.transcript() for ran in subject.cluster.ran)
                     print(f"{name}: {', '.join(case)}: FAILS: {error}\n-- the last commands\n{earlier}", flush=True)
                     failed += 1

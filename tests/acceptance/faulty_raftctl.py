@@ -1,28 +1,26 @@
-"""raftctl with one fault at one place of a run.
-
-    python -m tests.acceptance.faulty_raftctl LOG PLACE FAULT PID_FILE COMMAND...
+"""Plants one fault at one place of a run, in the process of raftctl.
 
 A place is `STEP/CALL`: each call of a driver, and the first request of each step. All places that
-the run passes are written to LOG, so a run without a fault lists them, also those of a new step.
-PID_FILE names the process of the node whose machine goes off.
+the run passes are written to a log, so a run without a fault lists them, also those of a new step.
 """
 
 from __future__ import annotations
 
 import functools
 import os
+import re
 import signal
-import sys
 from contextlib import suppress
 from pathlib import Path
 
-from raftctl.cli.program import run
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import ActionReply, WipeReply
 from raftctl.errors import CtlError
+from raftctl.runbook.builtin import rejoin, rejoin_blank
 from raftctl.runbook.drivers import command
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps import catch_up
+from raftctl.runbook.toml import runbook
 
 FAULTS = ("fails before", "fails after", "pretends", "machine off", "killed before", "killed after")
 PRETENDED = {
@@ -44,7 +42,7 @@ WAIT_S = 8.0
 
 
 def is_driver_call(place):
-    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$load"}
+    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start"}
 
 
 class Fault:
@@ -55,7 +53,7 @@ class Fault:
         self._step, self._passed, self._is_off = "", set(), False
 
     def enter(self, original, run, step, *, undo=False):
-        self._step = "" if undo else step.name
+        self._step = "" if undo else re.sub(r"-\d+$", "", step.name)  # each case has another node
         original(run, step, undo=undo)
 
     def call(self, name, act, pretended, failure):
@@ -92,7 +90,13 @@ class Fault:
                 os.kill(pid, signal.SIGKILL)
 
 
-def install(fault):
+def plant(directory, log, place, fault, pid_file):
+    """Prepare this process. `pid_file` names the process of the node whose machine goes off."""
+    os.chdir(directory)
+    _install(Fault(log, place, fault, pid_file))
+
+
+def _install(fault):
     def request(name, original, *arguments, **options):
         return fault.call(name, lambda: original(*arguments, **options), PRETENDED.get(name), "storage_failed")
 
@@ -105,10 +109,5 @@ def install(fault):
             setattr(client, name, functools.partialmethod(functools.partial(request, name, getattr(client, name))))
     original_enter, original_run_words = Run._enter, command.run_words
     Run._enter = lambda run, step, undo=False: fault.enter(original_enter, run, step, undo=undo)
-    command.run_words = run_words  # before the modules that import it by name are loaded
-    command.SEEN_S = catch_up.STALL_S = WAIT_S
-
-
-if __name__ == "__main__":
-    install(Fault(*sys.argv[1:5]))
-    sys.exit(run(sys.argv[5:]))
+    command.run_words = runbook.run_words = run_words
+    command.SEEN_S = catch_up.STALL_S = rejoin_blank.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = WAIT_S

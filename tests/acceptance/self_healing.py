@@ -1,9 +1,11 @@
 """Real nodes with TLS get one fault after the other under a writer, and only `doctor --fix` acts.
 
-    python -m tests.acceptance.self_healing [--minutes 30] [--faults N] [--seed N]
+    python -m tests.acceptance.self_healing [--minutes 30] [--faults N] [--every SECONDS] [--seed N]
 
-It prints the median time from the finding of a fault that needs a rebuild to a healthy node, beside
-that of a plain `rejoin-node`. Both begin with the start of raftctl, and end when the node serves.
+The timer fires after each fault until the cluster is healthy, and once more on the healthy cluster,
+where it must fix nothing. Each automatic rebuild is followed by a plain `rejoin-node` of the same node,
+so that both meet the same load. The campaign prints the median time of each. Both times begin with the
+start of raftctl, and end when the node serves.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)
@@ -23,8 +25,14 @@ from tests.acceptance.cluster import DEADLINE_S, Load, missing, wait_until
 from tests.acceptance.lived_in import LivedIn
 
 SURE = ("--yes", "--confirm", "orders", "-o", "json")
+FIX = ("doctor", "--fix", "--rebuild-interval", "0")
 TIMER_S = 1.0
+FAULT_EVERY_S = 40.0
 _PAGE_BYTES = 4096
+
+
+def _alarms(status):
+    return [alarm["code"] for alarm in status["alarms"]]
 
 
 def flipped_bit(cluster, node, rng):
@@ -35,7 +43,7 @@ def flipped_bit(cluster, node, rng):
     data[rng.choice([at for at in range(_PAGE_BYTES, len(data)) if data.startswith(b"vvvv", at)])] ^= 1 << rng.randrange(8)
     database.write_bytes(data)
     node.start()
-    node.wait(lambda status: status["alarms"] and status["alarms"][0]["code"] == "state_damaged", "it finds the damage")
+    node.wait(lambda status: "state_damaged" in _alarms(status), "it finds the damage")
 
 
 def emptied_directory(cluster, node, _rng):
@@ -54,7 +62,7 @@ def older_copy(cluster, node, _rng):
     shutil.rmtree(node.data)
     copy.rename(node.data)
     node.start()
-    node.wait(lambda status: "older_copy" in [alarm["code"] for alarm in status["alarms"]], "it is fenced")
+    node.wait(lambda status: "older_copy" in _alarms(status), "it is fenced")
 
 
 def stopped_engine(_cluster, node, _rng):
@@ -96,44 +104,48 @@ def timed(cluster, node, *words):
         if has_ended:
             running.communicate()
             return running.returncode, healthy_at and healthy_at - begun
-        time.sleep(0.05)
+        time.sleep(0.1)
 
 
 def heal(cluster, node):
     """Let the timer fire until `doctor --fix` finds no problem; return the time that its last call needed."""
     end = time.monotonic() + 2 * DEADLINE_S
     while True:
-        code, seconds = timed(cluster, node, "doctor", "--fix", "--rebuild-interval", "0")
+        code, seconds = timed(cluster, node, *FIX)
         if code == 0 and seconds is not None:
             return seconds
         assert time.monotonic() < end, f"the cluster does not heal\n{cluster.ran[-1].transcript()}"
         time.sleep(TIMER_S)
 
 
-def campaign(cluster, rng, *, seconds, faults):
-    """Return the times of the automatic rebuilds, and those of plain rejoins."""
+def campaign(cluster, rng, *, seconds, faults, every_s):
+    """Return the times of the automatic rebuilds by fault, and those of plain rejoins."""
     cluster.raftctl("context", "refresh")
     for node in cluster:
-        node.extra += "[storage]\nscrub_interval_s = 2\n"
+        node.extra += "[storage]\nscrub_interval_s = 10\n"
         cluster.write_config(node)
     cluster.raftctl("rolling-restart", *SURE)
-    automatic, plain, end = [], [], time.monotonic() + seconds
-    with Load(cluster, "load/") as load:
+    automatic, plain, end = {}, [], time.monotonic() + seconds
+    with Load(cluster, "load/", writers=1, pause_s=0.3) as load:
         load.more(300)
         for fault in itertools.islice(itertools.cycle(FAULTS), faults):
-            node = rng.choice(list(cluster))
+            node, next_at = rng.choice(list(cluster)), time.monotonic() + every_s
             fault(cluster, node, rng)
             took = heal(cluster, node)
             load.more(10)
             assert [missing(load, each) for each in cluster] == [[] for _ in cluster], "an acknowledged write is lost"
-            print(f"node {node.node_id}, {fault.__name__.replace('_', ' ')}: healthy after {took:.2f} s", flush=True)
+            name = fault.__name__.replace("_", " ")
+            print(f"node {node.node_id}, {name}: healthy after {took:.2f} s", flush=True)
             if fault in _REBUILDS:
                 code, by_hand = timed(cluster, node, "rejoin-node", str(node.node_id))
                 assert code == 0, cluster.ran[-1].transcript()
-                automatic.append(took)
+                automatic.setdefault(name, []).append(took)
                 plain += [by_hand] if by_hand else []
             for retired in list(node.data.glob("retired-*")):
                 shutil.rmtree(retired)
+            time.sleep(max(0.0, next_at - time.monotonic()))
+            ran = cluster.raftctl(*FIX, *SURE, code=None)
+            assert not ran.data["fixes"], f"a healthy cluster was fixed\n{ran.transcript()}"
             if time.monotonic() > end:
                 break
         print(f"{len(load.acknowledged)} writes were acknowledged, and none is lost")
@@ -144,22 +156,32 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--minutes", type=float, default=30.0)
     parser.add_argument("--faults", type=int, help="end after so many faults")
+    parser.add_argument(
+        "--every", type=float, default=FAULT_EVERY_S, metavar="SECONDS", help="the least time between faults"
+    )
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         cluster = LivedIn(Path(directory))
         try:
             cluster.begin()
-            times = campaign(cluster, random.Random(options.seed), seconds=60 * options.minutes, faults=options.faults)
+            times = campaign(
+                cluster,
+                random.Random(options.seed),
+                seconds=60 * options.minutes,
+                faults=options.faults,
+                every_s=options.every,
+            )
         except AssertionError:
             print(*(f"-- {title}\n{text}" for title, text in cluster.last_words()), sep="\n")
             raise
         finally:
             cluster.end()
-    automatic, plain = map(statistics.median, times)
-    print(
-        f"median of {len(times[0])} automatic rebuilds: {automatic:.2f} s; of a plain rejoin: {plain:.2f} s; ratio {automatic / plain:.2f}"
-    )
+    automatic, plain = times[0], statistics.median(times[1])
+    print(f"median of {len(times[1])} plain rejoins: {plain:.2f} s")
+    for name, took in (*automatic.items(), ("all faults", [*itertools.chain(*automatic.values())])):
+        median = statistics.median(took)
+        print(f"median of {len(took)} automatic rebuilds, {name}: {median:.2f} s, {median / plain:.2f} times as long")
 
 
 if __name__ == "__main__":
