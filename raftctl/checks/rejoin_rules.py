@@ -75,7 +75,7 @@ def _identity(observed: Observation, target: int) -> Finding:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, threshold, hint=for_missing_directory(observed, target))
     if is_older_copy(observed, status) or (observed.is_new_incarnation(status) and must_retire(observed, status)):
-        text = f"{measured}; it lost entries that it acknowledged, and perhaps votes"
+        text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
         return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
     fresh = not status.is_started or (bool(incarnations) and status.incarnation not in incarnations)
     hint = Advice()
@@ -85,10 +85,8 @@ def _identity(observed: Observation, target: int) -> Finding:
         observed.view.cluster,
         observed.view.cluster_id,
     )
-    started = status.is_started
-    return finding(
-        "identity", same_cluster and started and status.incarnation in incarnations, measured, threshold, hint=hint
-    )
+    holds = same_cluster and status.is_started and status.incarnation in incarnations
+    return finding("identity", holds, measured, threshold, hint=hint)
 
 
 def _not_leader(observed: Observation, target: int) -> Finding:
@@ -96,12 +94,8 @@ def _not_leader(observed: Observation, target: int) -> Finding:
     if leader is None or leader.node_id != target:
         measured = f"node {leader.node_id} leads" if leader is not None else "no node leads"
         return finding("not-leader", True, measured, f"node {target} does not lead")
-    return Finding(
-        rule="not-leader",
-        verdict=Verdict.STEP,
-        measured=f"node {target} leads; leadership is transferred first",
-        threshold=f"node {target} does not lead",
-    )
+    measured = f"node {target} leads, so leadership is transferred first"
+    return Finding(rule="not-leader", verdict=Verdict.STEP, measured=measured, threshold=f"node {target} does not lead")
 
 
 def _holders_without_target(observed: Observation, target: int) -> Finding:
@@ -120,7 +114,7 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
         stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
         if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
             return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
-        stop += f", and then no node would lead, as {node_list(up, 'does', 'do')} not campaign"
+        stop += f", and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
         return msgspec.structs.replace(
             result, verdict=Verdict.FAIL, measured=stop, hint=Advice(Command("drain", up[0], undo=True))
         )
@@ -213,15 +207,10 @@ def _blank_target(observed: Observation, target: int, *, starts: bool, retires: 
             text = f"{measured}; the leader replicates to another process as node {target}"
             return finding("blank-target", False, text, threshold, hint="stop the process that has the old data directory")
         if not has_quorum_without(observed, target):
-            return finding(
-                "blank-target",
-                False,
-                f"{measured}; the directory is an older copy",
-                threshold,
-                hint=for_older_copy(observed, target),
-            )
+            text = f"{measured}; the directory is an older copy"
+            return finding("blank-target", False, text, threshold, hint=for_older_copy(observed, target))
         is_blank = retires
-        measured += "; the directory is an older copy" + (", and is set aside first" if retires else "")
+        measured += "; the directory is an older copy" + (", and is moved aside first" if retires else "")
     hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else Advice()
     if is_blank and not is_voter:
         hint = Advice("a learner has no vote to lose", Command("allow-next-revert", to=target))
@@ -236,10 +225,12 @@ def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> 
         return for_missing_directory(observed, status.node_id)
     if must_retire(observed, status):
         return for_older_copy(observed, status.node_id)
-    return Advice("it has its data and its vote; to rebuild it", Command("rejoin-node", status.node_id))
+    return Advice(
+        "the node still has its data and its vote, so rebuild it without --blank", Command("rejoin-node", status.node_id)
+    )
 
 
 def _blank_space(observed: Observation, target: int, *, starts: bool) -> Finding:
     if starts and observed.status(target) is None:
-        return finding("space", True, "not known before it starts", "room for the data", overridable=True)
+        return finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
     return enough_space(observed, target)

@@ -1,4 +1,4 @@
-"""Tells what a runbook does to a cluster from a fault, so that nobody mends a step that was planned."""
+"""Tells the planned effects of a runbook from faults, so that `doctor` advises no fix for a step in progress."""
 
 from __future__ import annotations
 
@@ -95,23 +95,22 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     others = [one for one in found if one not in own]
     line = run_line(run, facts.now)
     if run.running and commands is None:
-        finding = _at_work(run, line, facts.lock_left_s)
-        others = [
-            msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others
-        ]  # it may need them so
+        finding = _in_progress(run, line, facts.lock_left_s)
+        # No fix is automatic, as the run may need the cluster as it is.
+        others = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
-        evidence = f"{line}; its process has ended" if run.running else line
+        evidence = f"{line}; its process has exited" if run.running else line
         fix = commands or Advice(_to_take_over(run))
         if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
             fix = fix.under("once there is a quorum")  # without one, only a run that alone took it away is taken over
             return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node on a new one, empty"
-            fix = Advice(fix, f"if the run's driver cannot, start {node_list(silent)} first", new)
+            fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
             give_up = Advice(
-                "if that is refused by now, or not wanted, give the run up", Command("kv delete", LOCK_KEY.decode())
+                "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode())
             )
             fix = Advice(fix, give_up)
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
@@ -123,10 +122,10 @@ def _to_take_over(run: RunSummary) -> Command | str:
     return command.automatic() if isinstance(command, Command) and finishes_alone(command) else command
 
 
-def _at_work(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
+def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     """Return the finding about a run whose lock lasts another `left_s`."""
     if left_s is not None and left_s > _LOCK_S_MAX:
-        evidence = f"{line}; its lock was dated by a wrong clock, and lasts another {human_seconds(left_s)}"
+        evidence = f"{line}; its lock was written with a wrong clock, and expires only in {human_seconds(left_s)}"
         command = command_of(run.command)
         forced = (
             command.with_options(override="no-lock") if isinstance(command, Command) else f"{command} --override no-lock"
@@ -134,13 +133,13 @@ def _at_work(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
         fix = Advice("wait for the run", "only if its process is gone", forced)
         return Diagnosis(rule=_RULE, severity=Severity.WARN, evidence=evidence, fix=fix)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
-    evidence = f"{line}; nothing to do, unless it was killed: that shows {when}"
+    evidence = f"{line}; there is nothing to do (if the run was killed, doctor reports that {when})"
     return Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=evidence)
 
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     if one.rule in {"links", "life"} and (not run.running or run.id in facts.unfinished_runs):
-        return False  # no step leaves that behind, and the run may be unable to go on until it is mended
+        return False  # no step leaves that behind, and the run may be unable to go on until it is fixed
     if one.rule in _OF_THE_CLUSTER:
         return facts.now.absences.keys() <= {*run.nodes}
     if any(node.node_id == one.node and node.error and node.error.code == "not_started" for node in facts.now.nodes):

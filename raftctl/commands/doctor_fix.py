@@ -109,13 +109,13 @@ def _due(
         if failed := next((fix for fix in tried if fix.error is not None), None):
             stopped.append(f"the fix for {_named(one)} failed: {failed.error}")
         elif automatic and len(tried) == len(automatic):
-            stopped.append(f"the fix for {_named(one)} did not remove it")
+            stopped.append(f"the fix for {_named(one)} ran, but the problem is still there")
         else:
             candidates |= {
                 command: one for command in automatic if command not in {*candidates, *(fix.command for fix in tried)}
             }
     if candidates and (observed.leader is None or not observed.quorum.reached):
-        stopped.append("the cluster has no quorum, so a person must decide how to get one")
+        stopped.append("the cluster has no quorum, and restoring it is never automatic")
     elif not stopped:
         for command, one in candidates.items():
             if why := _why_no_rebuild(session, observed, command, interval_s):
@@ -131,18 +131,18 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command, i
         return ""
     driver = session.settings.node(node).driver
     if not command.options.get("blank") and (driver == "manual" or (observed.is_etcd and driver in {"http", "kubeadm"})):
-        return f"the driver of node {node} needs a person"
+        return f"the driver of node {node} cannot work without an operator"
     others = [status for other in observed.up_without(node) if (status := observed.status(other)) and not status.is_damaged]
     differ = any(alarm.code == "state_differs" for status in observed.statuses for alarm in status.alarms)
     if differ or len(others) < majority(len(observed.membership.voters)):
-        return f"no majority of the voters is known to have equal data, so node {node} is not rebuilt from them"
+        return f"node {node} is not rebuilt, because it is not certain that a majority of the voters has equal data"
     try:
         rebuilds = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
     except CtlError as error:
         return f"it is unknown when node {node} was last rebuilt: {error.message}"
     if rebuilds and ClusterClock(session.client).now() - rebuilds[-1].at < dt.timedelta(seconds=interval_s):
         within = human_seconds(interval_s)
-        return f"node {node} needed a rebuild less than {within} ago, by {rebuilds[-1]}, so its disk or memory is suspect"
+        return f"node {node} was rebuilt less than {within} ago by {rebuilds[-1]}, so check its disk and memory first"
     return ""
 
 
@@ -180,7 +180,7 @@ def healing_view(session: Session, healing: Healing) -> list[Part]:
         one for one in healing.report.found if one.severity is not Severity.INFO and not planned & {*one.advice.commands}
     ]
     if left:
-        lines.append(printable(f"Left for a person: {', '.join(dict.fromkeys(map(_named, left)))}."))
+        lines.append(printable(f"Left for you: {', '.join(dict.fromkeys(map(_named, left)))}."))
     elif not healing.fixes and exit_code(healing.facts, healing.report) is ExitCode.DONE:
         lines.append("Nothing needs a fix.")
     return [*lines, *(["Nothing was done: --dry-run."] if session.flags.dry_run else [])]

@@ -34,21 +34,21 @@ _BACK_S: Final = 120.0
 """For one node to start, replay its log and follow the leader."""
 
 
-@timeout_means(TIMEOUT_S, "Time for planning")
+@timeout_means(TIMEOUT_S, "Time limit for planning")
 def drain(
     session: Session,
     node: NodeArgument,
-    undo: Annotated[bool, typer.Option("--undo", help="Let the node campaign again.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Allow the node to become leader again.")] = False,
 ) -> None:
     """Move leadership off a node, and keep it from campaigning.
 
-    On etcd nothing keeps it from leading again.
+    On etcd, the member can be elected again at any time.
     """
     if session.settings.engine is Engine.ETCD:
         if undo:
-            raise usage("--undo: etcd keeps no member from campaigning, so there is nothing to undo")
+            raise usage("--undo: etcd cannot keep a member from becoming leader, so there is nothing to undo")
         perform(session, [etcd_members.drain(session, session.observe_with_leader(), node)])
-        session.output.note(f"nothing keeps node {node} from leading again; stop it soon")
+        session.output.note(f"etcd can elect node {node} again at any time, so stop it soon")
         return
     start(session, Drain(DrainParams(node=node, undo=undo)))
 
@@ -59,7 +59,7 @@ def start_engine(session: Session, node: NodeArgument) -> None:
     perform(session, [triggers.start_engine(session, observed, node, current_run(session, observed))])
 
 
-@timeout_means(_BACK_S, "Time for planning, and for each node to return")
+@timeout_means(_BACK_S, "How long to wait for each node to come back")
 def rolling_restart(
     session: Session,
     only: Annotated[
@@ -71,15 +71,15 @@ def rolling_restart(
         typer.Option(
             "--driver",
             metavar="DRIVER",
-            help="http restarts the engine, which reads node.toml again; local, command and manual restart the process, as a new "
-            "version needs. Default: from the context, else http; on etcd manual.",
+            help="http restarts only the engine, which reads node.toml again. local, command and manual restart the process, "
+            "as an upgrade requires. Default: from the context, else http (manual on etcd).",
         ),
     ] = None,
 ) -> None:
     """Restart all nodes one at a time, the leader last.
 
-    The next node is restarted once the previous one is back. Changes to node.toml are applied;
-    for a new version the processes must be restarted: see --driver.
+    The next node is restarted once the previous one is back. Changes to node.toml are applied.
+    An upgrade needs a driver that restarts the process: see --driver.
     """
     with reporting(session):
         _restart(session, only, driver)
@@ -104,7 +104,7 @@ def _node_id(text: str) -> int:
     return int(text)
 
 
-@timeout_means(_CATCH_UP_S, "Time for planning, and for the new node to catch up")
+@timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up")
 def replace_node(
     session: Session,
     old: NodeArgument,
@@ -112,7 +112,7 @@ def replace_node(
 ) -> None:
     """Replace a voter, dead or alive, with a new node.
 
-    On etcd: --with NAME=PEER-URL; you are asked to start the new member.
+    On etcd, use --with NAME=PEER-URL. raftctl then asks you to start the new member.
     """
     if session.settings.engine is Engine.ETCD:
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))

@@ -13,6 +13,7 @@ from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
+from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
@@ -84,8 +85,10 @@ def promote(
     ],
 ) -> None:
     """Turn learners that have caught up into voters."""
-    observed = observe_settled(session)
-    perform(session, [membership.promote(session, observed, sorted({*node}))])
+    observe = functools.partial(observe_settled, session)
+    perform(
+        session, [settled_plan(session, observe, lambda observed: membership.promote(session, observed, sorted({*node})))]
+    )
 
 
 def demote(session: Session, node: NodeArgument) -> None:

@@ -27,7 +27,7 @@ _TIMEOUT_S: Final = 900.0
 """For the catch-up: a few gigabytes over a slow link."""
 
 
-@timeout_means(_TIMEOUT_S, "Time for planning, and for the node to catch up")
+@timeout_means(_TIMEOUT_S, "How long to wait for the node to catch up")
 def rejoin_node(
     session: Session,
     node: NodeArgument,
@@ -45,13 +45,13 @@ def rejoin_node(
     ] = None,
     blank: Annotated[
         bool,
-        typer.Option("--blank", help="The data directory is lost: re-admit the node with a new incarnation, wipe nothing."),
+        typer.Option("--blank", help="For a node that lost its data directory: admit it again, empty, and wipe nothing."),
     ] = False,
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    The node keeps its vote. At the end the data of the node and of the leader is compared.
-    A script may repeat the command whatever happened: it finishes a run that was killed.
+    The node keeps its vote. At the end, its data is compared with the leader's.
+    The command is safe to repeat, and finishes a run that was killed.
     It needs the role admin.
     """
     with reporting(session):
@@ -65,12 +65,7 @@ def _rejoin(session: Session, node: int, driver: str | None, backup: str | None,
     if backup is not None:
         raise usage("--backup is for members of etcd", Advice("to save a backup", Command("backup save", FILE)))
     _check_known(session.observe(), node)
-    params = RejoinParams(
-        node=node,
-        driver=driver_name(session, node, driver),
-        timeout_s=session.timeout_s,
-        blank=blank,
-    )
+    params = RejoinParams(node=node, driver=driver_name(session, node, driver), timeout_s=session.timeout_s, blank=blank)
     start(session, RejoinBlank(params) if blank else Rejoin(params))
 
 
@@ -82,7 +77,9 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
     """
     if session.settings.context is None:
         hint = Command("context add", NAME, engine="etcd", endpoint=URL)
-        raise CtlError("config", "rebuilding a member of etcd needs a context, which keeps its number", hint=hint)
+        raise CtlError(
+            "config", "rebuilding a member of etcd needs a context, where raftctl keeps the members' numbers", hint=hint
+        )
     session.observe()  # numbers the members
     name = member_driver(session, node, driver, wipes=True)
     path = None if backup is None else str(snapshot_path(backup))

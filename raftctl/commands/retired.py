@@ -25,7 +25,7 @@ from raftctl.text import by_count, human_bytes, printable
 
 
 def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
-    """List the retired data of all nodes, and why some of it must stay."""
+    """List the retired data of all nodes, and why some of it must be kept."""
     found, _ = _found(session, session.observe(), node)
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
     rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in found]
@@ -35,17 +35,17 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     session.output.show("retired", {"items": items}, view, items=items, names=[one.name for _, one in found])
 
 
-@timeout_means(60.0, "Time for each directory")
+@timeout_means(60.0, "Time limit for each directory")
 def remove(
     session: Session,
     names: Annotated[
-        list[str] | None, typer.Argument(metavar="[NAME]...", help="Directories; default: all that need not stay.")
+        list[str] | None, typer.Argument(metavar="[NAME]...", help="Directories; default: all that are no longer needed.")
     ] = None,
     node: OnlyNodeOption = None,
 ) -> None:
     """Delete retired data.
 
-    Refused while a run is unfinished, or a voter is not up. Data that may be the only copy of a
+    Refused while a run is unfinished, or a voter is down. Data that may be the only copy of a
     write is never deleted. Exit code 10 if a node was left out.
     """
     observed = session.observe_with_leader()
@@ -92,8 +92,8 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     except CtlError as error:
         return [up, unknown("no-run", error.message, "no unfinished run")]
     run = held.holder.run if held is not None and not is_over(held.holder.run) else open_run(session, observed)
-    hint = held.advice() if held is not None and held.left_s > 0 else Advice("finish it first", see("doctor"))
-    measured = f"run {printable(run)} is not over" if run else "there is none"
+    hint = held.advice() if held is not None and held.left_s > 0 else Advice("finish the run first", see("doctor"))
+    measured = f"run {printable(run)} has not finished" if run else "there is none"
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
 
 
@@ -111,7 +111,7 @@ def _found(session: Session, observed: Observation, node: int | None) -> tuple[l
 
 
 def _kept(node: int, one: Retired) -> str:
-    return printable(f"node {node}: {one.name} stays: {one.kept}")
+    return printable(f"node {node}: {one.name} is kept: {one.kept}")
 
 
 def _items(found: list[tuple[int, Retired]]) -> list[dict[str, object]]:

@@ -62,7 +62,7 @@ def validate(session: Session, file: _FileArgument) -> None:
     session.output.show("runbook-valid", data, [line], names=[book.name])
 
 
-@timeout_means(_TIMEOUT_S, "Time for planning, and for each step without a limit of its own")
+@timeout_means(_TIMEOUT_S, "Time limit for planning, and for each step without its own limit")
 def run(
     session: Session,
     file: _FileArgument,
@@ -72,8 +72,8 @@ def run(
 ) -> None:
     """Run a runbook.
 
-    A journal records every step. If a step fails, the run is undone; after a crash, `raftctl runs
-    resume` continues it.
+    A journal records every step. If a step fails, the run is rolled back. After a crash, `raftctl runs
+    resume` continues the run.
     """
     path, text, book = _load(session, file)
     membership = session.observe().membership

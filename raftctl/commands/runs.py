@@ -73,9 +73,9 @@ def show(session: Session, run: RunArgument) -> None:
     if receipt is not None and not receipt["matches"]:
         session.output.warn(f"{receipt['path']} does not match this journal: one of them was changed")
     if found.broken_at is not None:
-        session.output.warn(f"line {found.broken_at} of {found.path} was changed, or a line before it")
+        session.output.warn(f"line {found.broken_at} of {found.path} or an earlier line was changed")
     if found.torn_bytes:
-        session.output.warn(f"the last line of {found.path} is incomplete: raftctl ended while writing it")
+        session.output.warn(f"the last line of {found.path} is incomplete: raftctl exited while writing it")
     rows = [
         [
             str(record["at"]),
@@ -116,15 +116,15 @@ def _what(record: Record) -> str:
     return str(text or ", ".join(record.get("facts", {})))
 
 
-@timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
+@timeout_means(_SETTLE_S, "How long each step waits for a leader or a node")
 def resume(session: Session, run: RunOrFileArgument) -> None:
     """Continue a run that was interrupted, or that needs attention."""
     _go_on(session, run, undo=False)
 
 
-@timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
+@timeout_means(_SETTLE_S, "How long each step waits for a leader or a node")
 def abort(session: Session, run: RunOrFileArgument) -> None:
-    """Undo an unfinished run, as far as that is possible."""
+    """Roll back an unfinished run, as far as that is possible."""
     _go_on(session, run, undo=True)
 
 
@@ -209,18 +209,19 @@ def _go_on(session: Session, run: str, *, undo: bool) -> None:
 
 
 def _confirm_foreign(session: Session, copy: RunFile) -> None:
-    """Show who began a run elsewhere and which commands are in its journal, and ask. Anybody can
-    write a valid journal.
+    """Show the operator of an imported run and the commands in its journal, and ask for confirmation.
+
+    A valid journal proves nothing about its author.
 
     Raises:
         CtlError: `declined`, `confirmation_needed`.
     """
     began = copy.began
     what = f"{began.get('command')} on cluster {began.get('cluster')}"
-    session.output.note(printable(f"{copy.run_id} did not begin on this machine: {what}, by {began.get('operator')}"))
+    session.output.note(printable(f"{copy.run_id} was started on another machine: {what}, by {began.get('operator')}"))
     for command in _commands_in(copy):
-        session.output.note(f"  it runs: {printable(command)}")
-    session.confirm(Tier.MODERATE, printable(f"continuing {copy.run_id}, {what}"), str(began.get("cluster")))
+        session.output.note(f"  the runbook runs: {printable(command)}")
+    session.confirm(Tier.MODERATE, printable(f"continue {copy.run_id}, {what}"), str(began.get("cluster")))
 
 
 def _commands_in(run: RunFile) -> list[str]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated
 
 import typer
 
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
+from raftctl.actions.settling import settled_plan
 from raftctl.advice import Command, N, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, parse_number
@@ -96,8 +98,8 @@ def purge_log(
 
 def transfer_leader(session: Session, to: ToOption = None) -> None:
     """Transfer leadership to another voter."""
-    observed = session.observe_with_leader(full_timeout_for=() if to is None else [to])
-    perform(session, [triggers.transfer_leader(session, observed, to)])
+    observe = partial(session.observe_with_leader, full_timeout_for=() if to is None else [to])
+    perform(session, [settled_plan(session, observe, lambda observed: triggers.transfer_leader(session, observed, to))])
 
 
 def allow_next_revert(

@@ -32,7 +32,7 @@ def _one_away(observed: Observation, node: int | None) -> Meaning:
     if first is None:
         return Meaning()
     return Meaning(
-        effect=["one node at a time is away; the next one follows once the last one has caught up"],
+        effect=["one node at a time is down, and the next waits until the previous one has caught up"],
         cases=cases_without(observed, first, "while one node is away"),
         without=[first],
     )
@@ -42,8 +42,10 @@ def _rejoin(observed: Observation, node: int | None) -> Meaning:
     away = _one_away(observed, node)
     return msgspec.structs.replace(
         away,
-        data_to_send=[] if node is None else [full_transfer(observed, node, "it returns empty")],
-        undo=Advice("a failure or Ctrl-C undoes it as far as the plan says; otherwise", Command("runs resume", RUN)),
+        data_to_send=[] if node is None else [full_transfer(observed, node, "it comes back empty")],
+        undo=Advice(
+            "a failure or Ctrl-C rolls the run back, or if it is too late for that, finish it", Command("runs resume", RUN)
+        ),
     )
 
 

@@ -1,5 +1,18 @@
-"""Runbooks: operations of several steps that are journalled, resumed after a crash, and undone if
-they fail.
+"""Runbooks: operations of several steps that are journalled, resumed after a crash, and rolled back
+if they fail.
+
+The problem: a rejoin stops a node, wipes it and starts it again. Between any two of these actions
+raftctl can be killed, a reply can get lost, and another voter can fail. The operator may come back
+a minute or a week later, perhaps on another machine.
+
+The simple answer is a script that checks the cluster once, and records each finished step so that a
+second attempt can skip it. That fails in two ways. A step can take effect without being recorded, so
+the record does not say what is true. And the checks describe a cluster that no longer exists: a
+resumed script would stop one of the last two voters.
+
+The design: the journal records that a step *begins* before the step acts, and holds everything that
+the run must remember. A step observes the cluster to learn what is left to do, so it can be repeated.
+Each dangerous step has rules of its own, which `Run.guard` checks immediately before the action.
 
 How to write one (`runbook/builtin/rejoin.py` is an example):
 
@@ -10,23 +23,23 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
         command = Command("drain", 3)  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
-            return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
+            return Plan(cluster=observed.cluster, what="drain node 3", findings=[…], steps=["…"],
                         node=3, state=DrainState(…))
 
         def steps(self, run):  # the same list in every process
             return [Step(name="hand-over", title="…", rules=self._may_go, do=self._hand_over), …]
 
 A command creates the runbook and calls `runner.start(session, Drain(params))`, which shows the
-plan, checks the rules, asks for confirmation, takes the lock of the cluster, runs the steps, undoes
-them after a failure, and writes the receipt. `runs resume` and `runs abort` create it again from
-its journal. Rules for steps:
+plan, checks the rules, asks for confirmation, takes the lock of the cluster, runs the steps, rolls
+them back after a failure, and writes the receipt. `runs resume` and `runs abort` create the runbook
+again from its journal. An *undo* is the rollback of one step. Rules for steps:
 
 1. Everything that must survive a crash is in the runbook's `state`, which is rebuilt from the
-   journal. The end of a step saves it. `run.save()` does so in the middle of a step, *before* a
+   journal. The end of a step saves the state. `run.save()` does so in the middle of a step, *before* a
    change that cannot be detected afterwards. The next step may run in another process.
 2. `precheck`, `rules` and `verify` only read. If `precheck` raises or a rule fails, the step has
    not started. `verify` raises unless the effect is observed.
-3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So it
+3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So `do`
    states its goal (`steps/goal.py`), or does only what is safe to repeat.
 4. `undo` may be called after any part of `do`, and again after a crash in it. If an undo is no
    longer possible, it raises `point_of_no_return(...)`; then `secure` is called, and the run can
@@ -36,16 +49,16 @@ its journal. Rules for steps:
 6. Waits use `run.poll(seconds)`: it renews the lock, and raises if the run has lost it.
 7. Any time may pass before a step: a prompt, a wait, a resume next week. So a step that stops,
    wipes, overwrites or removes declares `rules`, and an undo that does so declares `undo_rules`.
-   They are checked immediately before it, and again by `run.guard()` before each such action
-   within it. Drivers call `run.guard()`, which fails for a step without rules.
+   The rules are checked immediately before the step, and again by `run.guard()` before each such
+   action within the step. Drivers call `run.guard()`, which fails for a step without rules.
 8. An undo puts back what the state has recorded, and never starts what did not run. `try_tools`
    finds a machine that cannot be reached before the first change. `run.for_each` goes on past a
    member that fails.
 
-A failure or Ctrl-C undoes the started steps in reverse order. If an undo fails, those on other
-nodes are still done. A lost lock or an unwritable journal stops the run where it is. Unwritable
+A failure or Ctrl-C rolls back the started steps in reverse order. If an undo fails, the steps on
+other nodes are still rolled back. A lost lock or an unwritable journal stops the run where it is. Unwritable
 output is not a failure, as the journal has the record.
-A process that dies undoes nothing: its journal shows which steps started, and the lock expires.
+A process that dies rolls nothing back: its journal shows which steps started, and the lock expires.
 Source: docs/decisions/0013-a-run-is-its-journal.md; sagas (Garcia-Molina and Salem 1987).
 """
 
@@ -61,20 +74,22 @@ import msgspec
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl import signals
 from raftctl.actions import action
+from raftctl.actions.settling import Settling
 from raftctl.advice import Advice, Command, Hint, Labelled, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal, with_overrides
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import TRANSIENT_S, Deadline, poll
+from raftctl.deadline import Deadline, poll
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
-from raftctl.runbook.journal import Journal
+from raftctl.runbook.drivers.interface import wait_for
+from raftctl.runbook.journal import Journal, restated
 from raftctl.runbook.lock import ClusterLock
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.session import Session
-from raftctl.text import node_list
+from raftctl.text import listed, node_list
 
 Rules = Callable[["Run", Observation], Sequence[Finding]]
 """Returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
@@ -136,7 +151,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     precheck: Callable[[Run], None] = _nothing
     rules: Rules | None = None
     verify: Callable[[Run], None] = _nothing
-    undo: Callable[[Run], None] | None = None
+    undo: Callable[[Run], object] | None = None
     undo_rules: Rules | None = None
     try_tools: Callable[[Run], None] = _nothing
     nodes: Sequence[int] = ()
@@ -152,8 +167,8 @@ class Runbook(abc.ABC):
     awaits: ClassVar[frozenset[str]] = frozenset()
     """Rules that begin to hold soon after nodes were started: planning waits for them."""
     replaces_cluster: ClassVar[bool] = False
-    """Whether it makes a new cluster in place of the context's. No node need answer then, and it takes
-    no lock, which the data that it replaces would have to hold."""
+    """Whether the run makes a new cluster in place of the context's. No node has to answer then. The run
+    takes no lock, because the lock would be stored in the data that the run replaces."""
     params: msgspec.Struct
     state_type: ClassVar[type[State]] = State
     state: State
@@ -166,6 +181,8 @@ class Runbook(abc.ABC):
     """The least role that its requests need."""
     rebuilds: ClassVar[bool] = False
     """Whether it rebuilds the data of its node. The cluster remembers that for a faulty node."""
+    rolled_back: str = ""
+    """What is true again after a complete rollback. Without it, the message lists the steps."""
     happens_once: ClassVar[bool] = False
     """Whether the same command has nothing to do after a run that is done, while `still_holds`."""
 
@@ -292,8 +309,10 @@ class Run:
             self.show_progress()
 
     def show_progress(self) -> None:
-        """Give the lock the progress, which it writes to the cluster when it is next kept. Without
-        a quorum that write would wait until the leader, which the next step needs, has stepped down.
+        """Pass the progress to the lock, whose next `keep` writes it to the cluster.
+
+        The write is postponed while the run has stopped writes. Without a quorum it would block until
+        the leader steps down, and the next step needs that leader.
         """
         runbook, progress = self._runbook, self.progress
         steps = runbook.steps(self)
@@ -353,20 +372,28 @@ class Run:
 
         return again_with_lock
 
+    def wait(self, holds: Callable[[], object], seconds: float, otherwise: str, *, guarded: bool = False) -> None:
+        """Poll until `holds()`.
+
+        Raises:
+            CtlError: `not_observed` with the message `otherwise`, or as `poll`.
+        """
+        wait_for(holds, self.poll(seconds, guarded=guarded), otherwise)
+
     # -- rules -------------------------------------------------------------------------------------
 
     def judge(self, rules: Rules) -> list[Finding]:
         """Poll the cluster, and return the result of some rules after `--override`.
 
-        A failing rule is checked again for a few seconds, with the full timeout for each node: an
-        election or a slow node makes rules fail for a moment.
+        A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
-        again, is_first = self.poll(TRANSIENT_S, every_s=0.2), True
-        while True:
-            found = self.overridden(rules(self, self.client.observe(full_timeout_for=() if is_first else ALL_NODES)))
-            if not any(one.verdict.refuses for one in found) or not (is_first or again()):
-                return found
-            is_first = False
+        observed = self.client.observe()
+        settling, is_first = Settling(self.session, observed), True
+        while refusal(found := self.overridden(rules(self, observed)), "") and (is_first or settling.again(observed)):
+            if self._lock.is_taken and not is_first:
+                self._lock.keep()
+            observed, is_first = self.client.observe(full_timeout_for=ALL_NODES), False
+        return found
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return findings after the `--override` of the run, which may name rules of other steps."""
@@ -383,13 +410,7 @@ class Run:
         findings = self.judge(rules)
         if (error := refusal(findings, what)) is not None:
             reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)  # earlier steps may have changed things
-            raise CtlError(
-                error.code,
-                f"{what} is refused: {reasons}",
-                hint=error.hint,
-                rule_ids=error.rule_ids,
-                measured=error.measured,
-            )
+            raise restated(error, error.code, f"a check failed before {what}: {reasons}")
         for one in findings:
             if one.rule == "quorum-stays" and one.verdict is not Verdict.OK and str(one) not in self.output.warnings:
                 self.output.warn(str(one))
@@ -397,7 +418,9 @@ class Run:
     def _enter(self, step: Step, *, undo: bool = False) -> None:
         """Make a step or its undo the present one, and check its rules."""
         self._step = step.name
-        self._guarded = (f"undoing '{step.title}'", step.undo_rules) if undo else (f"the step '{step.title}'", step.rules)
+        self._guarded = (
+            (f"the rollback of '{step.title}'", step.undo_rules) if undo else (f"the step '{step.title}'", step.rules)
+        )
         if self._guarded[1] is not None:
             self.guard()
 
@@ -418,7 +441,7 @@ class Run:
         if failed:
             first = next(iter(failed.values()))
             reasons = "; ".join(f"node {node}: {error.message}" for node, error in failed.items())
-            raise CtlError(first.code, f"{node_list([*failed], 'is', 'are')} left to do: {reasons}", hint=first.hint)
+            raise CtlError(first.code, f"the step failed on {node_list([*failed])}: {reasons}", hint=first.hint)
 
     # -- forward -----------------------------------------------------------------------------------
 
@@ -462,7 +485,7 @@ class Run:
         self.write("step_failed", step=step.name, code=error.code, message=error.message)
         if error.code in _STOPS:
             return self.needs_attention(runbook, error)
-        return self.back(runbook, f"{step.title} failed", error)
+        return self.back(runbook, f"the step '{step.title}' failed", error)
 
     # -- rollback ----------------------------------------------------------------------------------
 
@@ -477,7 +500,7 @@ class Run:
             to_undo = [step for step in to_undo if step.name not in gone]
             reason = runbook.why_no_undo(self) if to_undo and not gone else None
         except CtlError as trouble:
-            message = f"{what} ({error.message}), and it is unknown whether it can be undone: {trouble.message}"
+            message = f"{what} ({error.message}), and it is unknown whether a rollback is possible: {trouble.message}"
             return self.needs_attention(runbook, CtlError("needs_attention", message))
         if reason is not None:
             return self._past_point_of_no_return(runbook, error, reason)
@@ -496,22 +519,23 @@ class Run:
         if final := next((trouble for _step, trouble in failed if trouble.code == "point_of_no_return"), None):
             return self._past_point_of_no_return(runbook, error, final.message)
         if failed:
-            left = "; ".join(f"undoing '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
+            left = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
             return self.needs_attention(runbook, CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
         return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
 
     def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
         """Undo steps, and return those that failed.
 
-        The earlier steps on the nodes of a failed undo depend on it, and are left. An undo after a
-        failure is not recorded as done, as that would also clear the later step; it is repeated.
+        If an undo fails, the earlier steps on the same nodes depend on that undo, and are skipped. An
+        undo that succeeds after such a failure is not recorded as done, because the record would also
+        clear the failed step. A resumed run repeats that undo.
         """
         failed: list[tuple[Step, CtlError]] = []
         for step in steps:
             if not all(self._are_independent(step, other) for other, _trouble in failed):
                 continue
             assert step.undo is not None
-            self.output.note(f"undoing: {step.title}")
+            self.output.note(f"rolling back: {step.title}")
             self.write("undo_begun", step=step.name)
             self.output.event("step", {"run": self.run_id, "step": step.name, "title": step.title, "undo": True})
             try:
@@ -524,14 +548,16 @@ class Run:
                 if trouble.code in _STOPS or trouble.code == "point_of_no_return":
                     break
             else:
-                self.write("note" if failed else "undo_done", step=step.name, **({"message": "undone"} if failed else {}))
+                self.write(
+                    "note" if failed else "undo_done", step=step.name, **({"message": "rolled back"} if failed else {})
+                )
         return failed
 
     def _are_independent(self, one: Step, other: Step) -> bool:
         return self._runbook.node is None and bool(one.nodes and other.nodes) and {*one.nodes}.isdisjoint(other.nodes)
 
     def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
-        """Return, by step, why its node is not there any more. Such an undo would fail for ever."""
+        """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
         asks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
         if not asks:
             return {}
@@ -539,29 +565,30 @@ class Run:
         return {name: why for name, ask in asks.items() if (why := ask(observed))}
 
     def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
-        text = f"undone: {'; '.join(undone)}" if undone else "nothing had to be undone"
-        text += "".join(f"; {why}, and is left as it is" for why in gone)
+        text = f"rolled back {listed(map(repr, undone))}" if undone else "there was nothing to roll back"
+        if undone and not gone and self._runbook.rolled_back:
+            text = f"rolled back, and {self._runbook.rolled_back}"
+        text += "".join(f"; {why}, so it was not touched" for why in gone)
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         if not undone and not gone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
-        message = f"{what}: {error.message}; {text}"
-        return self.ended(CtlError("undone", message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured))
+        return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
 
     def _past_point_of_no_return(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
         """The run can no longer be undone: leave the cluster in a safe state, and ask the operator
         to continue.
         """
         self.write("no_way_back", why=reason)
-        message = f"{error.message}; nothing was undone: {reason}"
+        message = f"{error.message}; the run cannot be rolled back, because {reason}"
         try:
             self._lock.keep()
             runbook.secure(self)
         except CtlError as trouble:
             message += f"; {trouble.message}"
         if error.code == "digest_mismatch":
-            return self.ended(CtlError(error.code, message, hint=error.hint, measured=error.measured))
+            return self.ended(restated(error, error.code, message))
         failed = CtlError("needs_attention", message, hint=error.hint, measured=error.measured)
         return self.needs_attention(runbook, failed, way_back=False)
 
@@ -572,17 +599,17 @@ class Run:
         to = f"{when}, to" if when else "to"
         resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
         if self.progress.undoing:
-            return Advice(f"{to} finish the undo", resume)
+            return Advice(f"{to} finish the rollback", resume)
         left = [step.title for step in runbook.steps(self) if step.name not in self.progress.done]
         forward = Advice(f"{to} continue with '{left[0]}'" if left else f"{to} write the receipt", resume)
-        return Advice(forward, "to undo the run", abort) if way_back else forward
+        return Advice(forward, "to roll the run back", abort) if way_back else forward
 
     def needs_attention(self, runbook: Runbook, error: CtlError, *, way_back: bool = True) -> CtlError:
         hint = error.hint or runbook.attention_hint(self, way_back=way_back)
         if Command("runs resume", self.run_id) not in hint.commands:
             hint = Advice(hint, self.how_to_continue(runbook, way_back=way_back))
         self.ended(CtlError("needs_attention", error.message))
-        return CtlError("needs_attention", error.message, hint=hint, rule_ids=error.rule_ids, measured=error.measured)
+        return restated(error, "needs_attention", error.message, hint)
 
     def ended(self, error: CtlError) -> CtlError:
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)

@@ -95,7 +95,8 @@ class Journal:
             fcntl.flock(handle, fcntl.LOCK_EX)  # `is_running` may hold it for a moment
             sync_directory(folder)
         except OSError as error:
-            raise CtlError("config", f"no journal can be written in {folder}: {error}", hint="see RAFTCTL_STATE") from error
+            hint = "set RAFTCTL_STATE to a writable directory"
+            raise CtlError("config", f"no journal can be written in {folder}: {error}", hint=hint) from error
         return cls(path, handle, _FIRST, 0)
 
     @classmethod
@@ -140,11 +141,6 @@ class Journal:
         self._previous = own
         self._sequence += 1
 
-    @property
-    def head(self) -> str:
-        """SHA-256 of the last record. It reveals whether records were removed at the end."""
-        return self._previous
-
     def close(self) -> None:
         """Close the file, which releases its lock."""
         if self._handle >= 0:
@@ -162,13 +158,13 @@ def _lock(handle: int, run_id: str) -> None:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         hint = Advice("wait for it", see("runs show", run_id))
-        raise CtlError("locked", f"another process of this machine is running {run_id}", hint=hint) from error
+        raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint=hint) from error
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
-class RunFile(msgspec.Struct, frozen=True, kw_only=True):
+class RunFile(msgspec.Struct, frozen=True):
     """The contents of a journal.
 
     `broken_at`: the first line that does not match the ones before, or None; `head`: digest of the
@@ -220,23 +216,24 @@ class RunFile(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.broken_at is not None:
             hint = Advice(
-                "check with", Command("runs show", self.run_id), "repair the cluster yourself, or copy the journal again"
+                "to see the intact part",
+                Command("runs show", self.run_id),
+                "copy the journal again, or repair the cluster by hand",
             )
             if self.path.parent != runs_path():
                 hint = Advice("export it again on the other machine", Command("runs export", RUN))
-            raise CtlError(
-                "journal_damaged",
-                f"line {self.broken_at} of {self.path} was changed, or a line before it; the run cannot be continued",
-                hint=hint,
+            message = (
+                f"the run cannot be continued, because line {self.broken_at} of {self.path} or an earlier line was changed"
             )
+            raise CtlError("journal_damaged", message, hint=hint)
         if self.began.get("journal", FORMAT) > FORMAT:
-            message = f"{self.path} has format {self.began['journal']}, this version reads up to {FORMAT}"
+            message = f"{self.path} has format {self.began['journal']}, but this version of raftctl reads only formats up to {FORMAT}"
             raise CtlError(
                 "journal_damaged", message, hint="use the version of raftctl that started the run, or a later one"
             )
         if not self.records:
             raise CtlError(
-                "not_found_here", f"{self.path} has no record: the run ended before its first step, and nothing was changed"
+                "not_found_here", f"{self.path} is empty: the run ended before its first step, and nothing was changed"
             )
 
 
@@ -257,7 +254,7 @@ def _began_at(run: RunFile) -> str:
 
 def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
     """Return the unfinished runs of this machine on this cluster that no process is running, the
-    latest first. Those of a cluster that this one has replaced cannot go on.
+    latest first. Runs of a cluster that this one has replaced are left out, as they cannot continue.
 
     Args:
         cluster: Its name; None: any cluster.
@@ -279,13 +276,17 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
     hint = stopped if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
     if not hint or {*hint.commands} & {*error.hint.commands}:
         return error
-    whole = Advice(hint, error.hint.under("otherwise"))
-    return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
+    return restated(error, error.code, error.message, Advice(hint, error.hint.under("otherwise")))
+
+
+def restated(error: CtlError, code: str, message: str, hint: Advice | None = None) -> CtlError:
+    """Return an error with the failed rules and the measurements of another one, and by default with its hint."""
+    return CtlError(code, message, hint=hint or error.hint, rule_ids=error.rule_ids, measured=error.measured)
 
 
 def either(words: str, commands: Sequence[Command]) -> Advice:
     """Return the commands that continue a run, after some words."""
-    return Advice(words, *commands[:1], *(part for command in commands[1:] for part in ("or, to undo it", command)))
+    return Advice(words, *commands[:1], *(part for command in commands[1:] for part in ("or, to roll it back", command)))
 
 
 def is_running(path: Path) -> bool:
@@ -324,15 +325,7 @@ def _run_of(path: Path, data: bytes) -> RunFile:
             break
         records.append(record)
         previous = str(record["sha256"])
-    return RunFile(
-        run_id=path.stem,
-        path=path,
-        records=tuple(records),
-        broken_at=broken_at,
-        head=previous,
-        whole_bytes=len(whole) + len(newline),
-        torn_bytes=len(torn),
-    )
+    return RunFile(path.stem, path, tuple(records), broken_at, previous, len(whole) + len(newline), len(torn))
 
 
 def _checked(line: bytes, previous: str, number: int) -> Record | None:
@@ -355,7 +348,9 @@ def has_journal(run_id: str) -> bool:
 
 def _path_of(run_id: str) -> Path:
     if not has_journal(run_id):
-        hint = Advice(see("runs list"), "if its journal is gone, for the command that finishes it", Command("doctor"))
+        hint = Advice(
+            see("runs list"), "if the journal is lost, this prints the command that finishes the run", Command("doctor")
+        )
         raise CtlError("not_found_here", f"there is no run {run_id!r} in {runs_path()}", hint=hint)
     return runs_path() / f"{run_id}.jsonl"
 
@@ -390,11 +385,8 @@ def _copied_run(source: Path, data: bytes) -> RunFile:
     run.check_intact()
     run_id = str(run.began.get("run", ""))
     if _RUN_ID.fullmatch(run_id) is None:
-        raise CtlError(
-            "journal_damaged",
-            f"{source} contains no run id",
-            hint=Advice("copy the file that this command writes", Command("runs export", RUN)),
-        )
+        hint = Advice("export the journal on the other machine", Command("runs export", RUN))
+        raise CtlError("journal_damaged", f"{source} contains no run id", hint=hint)
     return msgspec.structs.replace(run, run_id=run_id)
 
 
@@ -422,7 +414,7 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
         confirm(run)
     with exclusive(path):
         if path.exists() and (path.read_bytes() != here or is_running(path)):
-            raise CtlError("locked", f"another process of this machine is running {run_id}", hint="wait for it")
+            raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint="wait for it")
         replace_file(path, data)
     sync_directory(path.parent)
     return run_id

@@ -81,13 +81,13 @@ class HeldLock(msgspec.Struct, frozen=True):
         """Return what to do about a lock that has not expired."""
         run, stage = printable(self.holder.run), self.holder.stage
         if has_journal(self.holder.run) and not is_running((file := find_run(self.holder.run)).path):
-            return either("its process is gone; to finish it", file.next_commands)
+            return either("the run's process is gone, so resume the run", file.next_commands)
         if has_journal(self.holder.run):
-            return Advice("wait for it: a process of this machine is running it")
+            return Advice("wait for the run, which is in progress on this machine")
         if stage is None:
-            return Advice("wait for it", either("if its process is gone, on its machine", _continuing(run)))
-        later = f"if its process is gone, the lock expires in {human_seconds(max(0.0, self.left_s))}; then finish it"
-        return Advice("wait for it", later, command_of(stage.command))
+            return Advice("wait for the run", either("if its process is gone, type on its machine", _continuing(run)))
+        later = f"if its process is gone, wait {human_seconds(max(0.0, self.left_s))} for the lock to expire, then"
+        return Advice("wait for the run", later, command_of(stage.command))
 
 
 def _continuing(run_id: str) -> list[Command]:
@@ -154,7 +154,7 @@ class ClusterLock:
     """The lock of one run. Not thread-safe.
 
     Args:
-        finishes: the run that this one goes on from. Only its lock is taken, and only as it was.
+        finishes: the run that this one continues. Only that run's lock is taken, and only if it is unchanged.
         dead: runs of this machine whose process is gone, and whose work this one does. Their locks
             are taken at once.
     """
@@ -215,7 +215,7 @@ class ClusterLock:
                 return
             if self._finishes is not None:
                 if held is None or held.holder != self._finishes:
-                    message = f"run {printable(self._finishes.run)} has gone on since the plan was made; nothing was changed"
+                    message = f"run {printable(self._finishes.run)} has made progress since the plan was made, so nothing was changed"
                     raise CtlError("locked", message, hint=see("status"), rule_ids=["no-lock"])
             elif held is not None and not force and not self._may_replace(held, resuming=resuming):
                 raise self._locked(held)
@@ -234,14 +234,11 @@ class ClusterLock:
         this run.
         """
         cluster_id = self._stage.cluster_id if self._stage is not None else ""
-        return (
-            held.blocking(cluster_id) is None
-            or held.holder.run in self._dead
-            or (resuming and self._is_leftover(held.holder))
-        )
+        is_dead = held.holder.run in self._dead or (resuming and self._is_leftover(held.holder))
+        return is_dead or held.blocking(cluster_id) is None
 
     def _locked(self, held: HeldLock) -> CtlError:
-        hint = Advice(held.advice(), "to take the lock now: --override no-lock")
+        hint = Advice(held.advice(), "to take the lock now, add --override no-lock")
         measured = msgspec.to_builtins(held.holder)
         del measured["stage"]
         return CtlError(
@@ -282,7 +279,7 @@ class ClusterLock:
         self._stage = stage
 
     def keep(self) -> None:
-        """Renew the lock if it is due, or the run has gone on. Called before each step and during
+        """Renew the lock if it is due, or the run has made progress. Called before each step and during
         waits.
 
         Raises:
@@ -315,9 +312,13 @@ class ClusterLock:
                 raise
             self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # try again in a moment
             return
-        who = f"held by {held}" if held is not None else "held by an unknown run"
         hint = either("when that run has ended", _continuing(self._run_id))
-        raise CtlError("lock_lost", f"this run lost the cluster lock, which is {who}", hint=hint, rule_ids=["no-lock"])
+        raise CtlError(
+            "lock_lost",
+            f"this run lost the cluster lock, which is held by {held or 'an unknown run'}",
+            hint=hint,
+            rule_ids=["no-lock"],
+        )
 
     def _take_over(self) -> bool:
         """Take the lock for a resumed run; return False if another run has it."""

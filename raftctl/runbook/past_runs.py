@@ -55,7 +55,7 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_past_runs(session: Session, observed: Observation) -> list[PastRun]:
-    """Return the entries of this cluster, oldest first. A backup may have brought others along.
+    """Return the entries of this cluster, oldest first. A restored backup may hold entries of another cluster.
 
     Raises:
         CtlError: The cluster cannot answer.
@@ -96,7 +96,9 @@ def remember(session: Session, entry: PastRun) -> None:
         value = msgspec.json.encode([*entries, entry][-_KEPT:])
         session.client.kv_put(PAST_RUNS_KEY, value, revision=None, create=False, request_id=secrets.token_hex(16))
     except CtlError as error:
-        session.output.warn(f"other machines may not learn of run {entry.run}: {error.message}")
+        session.output.warn(
+            f"cannot record run {entry.run} in the cluster, so other machines may not see it: {error.message}"
+        )
 
 
 def _read(session: Session, consistency: str) -> list[PastRun]:

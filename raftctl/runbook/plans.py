@@ -27,14 +27,14 @@ def steps_left(runbook: Runbook, run: Run, *, undo: bool) -> list[Step]:
 
 def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
     """Return steps as a plan lists them."""
-    return [printable(f"undo: {step.title}" if undo else step.title[:1].lower() + step.title[1:]) for step in steps]
+    return [printable(f"roll back: {step.title}" if undo else step.title[:1].lower() + step.title[1:]) for step in steps]
 
 
 def may_refuse(runbook: Runbook, run: Run, observed: Observation, step: Step) -> bool:
     """Return whether the rules of its next step may refuse to resume a run.
 
-    A run that keeps a node stopped is never refused. The cluster may need that node, which the undo
-    after a failed rule starts.
+    A run that keeps a node stopped is never refused. The cluster may need that node, and only
+    the rollback that follows a failed rule starts it.
     """
     nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
     is_stopping = any(one.driver and run.has_begun(one.name) for one in runbook.steps(run))
@@ -45,7 +45,7 @@ def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) ->
     """Return the plan of the remaining steps, with their rules as they stand now.
 
     Only the rules of the next step refuse the plan, so that the run can be resumed when they hold.
-    Those of later steps may hold by then, and are warnings.
+    The rules of later steps are only warnings, as they may hold when their step begins.
     """
     steps, observed = steps_left(runbook, run, undo=undo), run.client.observe()
     findings: dict[str, Finding] = {}
@@ -66,7 +66,7 @@ def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) ->
         what=what,
         findings=[*findings.values()],
         steps=sentences(steps, undo=undo),
-        notes=["each step checks its rules again" + ("" if undo else "; if one fails then, the run is undone")],
+        notes=["the checks are repeated before each step" + ("" if undo else ", and a failure rolls the run back")],
         tier=tier,
         node=runbook.node,
     )

@@ -59,7 +59,9 @@ def runbook_of(began: Record) -> Runbook:
     make = RUNBOOKS.get(command)
     if make is None:
         known = ", ".join(RUNBOOKS)
-        raise CtlError("journal_damaged", f"this version has no runbook {command!r}", hint=f"known runbooks: {known}")
+        raise CtlError(
+            "journal_damaged", f"this version of raftctl has no runbook {command!r}", hint=f"known runbooks: {known}"
+        )
     try:
         return make(began["params"])
     except (msgspec.ValidationError, KeyError) as error:

@@ -30,7 +30,7 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     except CtlError:
         return either("", file.next_commands)
     if failed:
-        return Advice(resume, f"{NOT_YET}: {failed[0].measured}", *(Advice("to undo it", one) for one in abort))
+        return Advice(resume, f"{NOT_YET}: {failed[0].measured}", *(Advice("to roll it back", one) for one in abort))
     asks = any(step.driver in {"manual", "kubeadm"} for step in steps)
     is_automatic = isinstance(runbook.command, Command) and finishes_alone(runbook.command) and not asks and not overrides
     return either("", [resume.automatic() if is_automatic else resume, *abort])

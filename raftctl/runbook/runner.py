@@ -1,7 +1,7 @@
 """Starts, resumes and aborts runs: plan, rules, confirmation, lock, steps, receipt.
 
 The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a
-run, the completed steps are read from the journal, and the runbook runs or undoes the others.
+run, the completed steps are read from the journal, and the runbook carries out or rolls back the others.
 
 A script may repeat its command whatever happened to the last attempt. So `start` first looks for
 an unfinished run with the same goal:
@@ -25,18 +25,28 @@ from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
+from raftctl.actions.settling import Settling
 from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.checks.runs import command_of
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, poll
+from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
-from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, find_run, naming_unfinished, unfinished_runs
+from raftctl.runbook.journal import (
+    FORMAT,
+    RESUMABLE,
+    Journal,
+    RunFile,
+    find_run,
+    naming_unfinished,
+    restated,
+    unfinished_runs,
+)
 from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock, release_finished
 from raftctl.runbook.outcome import fields_of_result, reporting
 from raftctl.runbook.past_runs import PastRun, open_runs, remember, successor_of, visible_past_runs
@@ -44,13 +54,14 @@ from raftctl.runbook.plans import announce_plan, rest_of, sentences, show_plan, 
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.state import facts_of
+from raftctl.runbook.steps.goal import LEADER_CHANGED
 from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run, visible_lock
 from raftctl.session import Session
-from raftctl.text import listed, printable
+from raftctl.text import by_count, listed, printable
 
 _FINISHED_ELSEWHERE: Final = "finished_elsewhere"
 _TAKEN_OVER: Final = "taken_over"
-"""Outcomes of a run whose work another run has done, or has gone on with."""
+"""Outcomes of a run whose work another run has finished, or has continued."""
 
 # -- start -----------------------------------------------------------------------------------------
 
@@ -86,7 +97,7 @@ def _with_goal_of(runbook: Runbook, files: Sequence[RunFile]) -> list[RunFile]:
 
 
 def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
-    """`by_name`: the run changes the id of the cluster, so the name of the context must do."""
+    """Return whether a run belongs to this cluster. `by_name`: compare only the name, as the run changes the id."""
     if by_name and session.settings.context_name == file.began.get("cluster"):
         return True
     return (observed.cluster, observed.cluster_id) == (file.began.get("cluster"), file.began.get("cluster_id", ""))
@@ -100,7 +111,7 @@ def _is_done_already(
     done = [(one, one.what_became_of(run_id)) for run_id, one in taken.items() if one.outcome == "done"]
     if runbook.happens_once and len(taken) == len(own):
         done += [
-            (one, f"{runbook.title} was done by {one}")
+            (one, f"{runbook.title} was already done by {one}")
             for one in past[::-1]
             if (one.goal, one.outcome) == (runbook.goal, "done")
         ]
@@ -117,7 +128,7 @@ def _is_done_already(
 
 
 def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation, file: RunFile) -> bool:
-    """Return whether the typed command is that of a run, with the same means, and keeps its steps so far."""
+    """Return whether the typed command can resume a run: it has the run's parameters, and keeps the finished steps."""
     progress, means = file.progress, msgspec.to_builtins(runbook.params, str_keys=True) | {"timeout_s": None}
     if not progress.begun or msgspec.json.decode(msgspec.json.encode(means)) != file.began["params"] | {"timeout_s": None}:
         return False
@@ -135,7 +146,7 @@ def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
     stopped = None if other is None or other.running or other.id in took_over else other
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
-        session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
+        session.output.warn(printable(f"{stopped.text}; the cluster forgets that run when this one starts"))
     if session.flags.dry_run:
         show_plan(session, runbook, plan, findings)
     _check_role(session, runbook, observed, plan.what)
@@ -173,22 +184,33 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             _inherit(run, earlier)
         try:
             _try_tools(runbook, run)
-            lock.take(force="no-lock" in session.flags.override, resuming=earlier is not None)
+            _take_lock(session, lock, observed, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
             lock.release_leftover()
             ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted; nothing was changed")
             raise run.ended(ended) from trouble
         if not lock.is_held:
             run.note(
-                "no write is accepted, so the cluster is not locked: make sure that no other operator changes its members"
+                "cannot lock the cluster, as it accepts no writes: make sure that no other operator changes its members"
             )
         _take_over(runbook, run, lock)
         if run.progress.undoing:
-            _undo(session, runbook, run, lock, journal, why="the run that it has taken over had begun to undo")
+            _undo(session, runbook, run, lock, journal, why="the run that this one took over had begun its rollback")
         else:
             _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
+
+
+def _take_lock(session: Session, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
+    """Take the lock, also if an election has begun since the plan was made."""
+    settling = Settling(session, observed)
+    while True:
+        try:
+            return lock.take(force="no-lock" in session.flags.override, resuming=resuming)
+        except CtlError as error:
+            if error.code not in LEADER_CHANGED or not settling.again(observed):
+                raise
 
 
 def _check_role(session: Session, runbook: Runbook, observed: Observation, what: str) -> None:
@@ -207,11 +229,7 @@ def _is_repair(session: Session, runbook: Runbook, observed: Observation) -> boo
 
 
 def _to_finish(stopped: RunSummary | None) -> Advice:
-    return (
-        NO_ADVICE
-        if stopped is None
-        else Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command)))
-    )
+    return Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command))) if stopped else NO_ADVICE
 
 
 def _inherit(run: Run, earlier: Takeover) -> None:
@@ -222,13 +240,13 @@ def _inherit(run: Run, earlier: Takeover) -> None:
         if step in earlier.progress.done:
             run.write("step_done", step=step, facts={}, summary=by)
     if earlier.progress.undoing:
-        run.write("undoing", why=f"begun {by}")
+        run.write("undoing", why=f"started {by}")
     run.is_resumed = True
     run.show_progress()
 
 
 def _take_over(runbook: Runbook, run: Run, lock: ClusterLock) -> None:
-    """Keep the runs that this one goes on from, here and on other machines, from being resumed."""
+    """Close the runs that this run has taken over, so that no machine resumes them."""
     for run_id in runbook.state.took_over:
         _close(run_id, _TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}")
     if runbook.state.took_over and lock.is_held and not runbook.has_stopped_writes(run):
@@ -264,14 +282,13 @@ def _remember(runbook: Runbook, run: Run, outcome: str) -> None:
 
 
 def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
-    """Plan; again while only transient rules fail, or for longer rules that the runbook awaits.
+    """Make the plan. Repeat it while only transient rules fail, or rules that the runbook awaits.
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
     for one that is gone.
     """
-    again, starting = poll(TRANSIENT_S, every_s=0.2), session.deadline.within(STARTED_WITHIN_S)
-    is_noted = False
-    with_full_timeout = False
+    settling, starting = None, session.deadline.within(STARTED_WITHIN_S)
+    is_noted = with_full_timeout = False
     seen = session.seen  # the command has just polled
     last: Planned | None = None
     while True:
@@ -288,17 +305,14 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
             return planned
         last = planned
         failed = {item.rule for item in last.findings if item.verdict.refuses}
-        if (
-            failed
-            and not with_full_timeout
-            and any(node.status is None for node in observed.nodes)
-            and not session.deadline.is_over
-        ):
+        is_unsure = not with_full_timeout and any(node.status is None for node in observed.nodes)
+        if not failed or session.deadline.is_over or (session.flags.dry_run and not is_unsure):
+            return last
+        if is_unsure:
             with_full_timeout = True
             continue
-        if not failed or session.flags.dry_run or session.deadline.is_over:
-            return last
-        if failed <= TRANSIENT_RULES and again():
+        settling = settling or Settling(session, observed)
+        if failed <= TRANSIENT_RULES and settling.again(observed):
             continue
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
             return last
@@ -343,9 +357,8 @@ def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     """Return the refusal without the numbers, which the plan has just shown."""
     if not session.output.for_people or session.flags.quiet:
         return error
-    rules = listed(error.rule_ids)
-    message = f"{plan.what} is refused, nothing was changed: {rules} {'does' if len(error.rule_ids) == 1 else 'do'} not hold"
-    return CtlError(error.code, message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured)
+    failed = f"{by_count(len(error.rule_ids), 'the check', 'the checks')} {listed(error.rule_ids)} failed"
+    return restated(error, error.code, f"refused to {plan.what}, and nothing was changed: {failed}")
 
 
 def _lock_type(runbook: Runbook) -> type[ClusterLock]:
@@ -361,7 +374,7 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "cluster": plan.cluster,
         "context": session.settings.context_name,
         "endpoints": list(session.settings.endpoints),
-        "members": _member_urls(session.seen),
+        "members": [node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
         "node": plan.node,
         "tier": plan.tier,
         "reason": session.flags.reason,
@@ -370,10 +383,6 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "version": __version__,
         "rules": msgspec.to_builtins(list(findings), enc_hook=str),
     }
-
-
-def _member_urls(observed: Observation | None) -> list[str]:
-    return [node.management for node in observed.nodes if node.status is not None] if observed is not None else []
 
 
 def _try_tools(runbook: Runbook, run: Run) -> None:
@@ -417,7 +426,7 @@ def _finish(session: Session, runbook: Runbook, journal: Journal) -> None:
 def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: str, why: str) -> None:
     """Print the result of a command whose work another run has done."""
     data = {"command": runbook.name, "cluster": cluster, "node": runbook.node, "outcome": "done", "changed": False}
-    view = [printable(f"{why[:1].upper()}{why[1:]}; nothing is done now.")]
+    view = [printable(f"{why[:1].upper()}{why[1:]}. Nothing is left to do.")]
     session.output.show("receipt", data | fields_of_result(run_id) | {"message": why}, view, names=[run_id])
 
 
@@ -474,19 +483,19 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     what, cluster = _what(runbook, file, undo=undo), str(file.began.get("cluster"))
     left = sentences(steps_left(runbook, run, undo=undo), undo=undo) if file.next_commands else []
     plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
-    notes = [f"{file.run_id}: {file.outcome}; steps done: {', '.join(progress.done) or 'none'}"]
+    notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
     try:
         if file.next_commands:
             observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
             if ending := _ending_elsewhere(session, runbook, run, observed):
-                plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, as {ending[1]}"]), None
+                plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"]), None
             else:
                 plan = rest_of(runbook, run, what, plan.tier, undo=undo)
     except CtlError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:
             raise
-        session.output.warn(f"the rules of the steps cannot be checked: {error.message}")
-    notes += [printable(f"it runs: {command}") for command in runbook.commands(cluster)]
+        session.output.warn(f"cannot run the checks of the remaining steps: {error.message}")
+    notes += [printable(f"the runbook runs: {command}") for command in runbook.commands(cluster)]
     steps = {
         f"steps_{end}": [one["step"] for one in file.records if one["event"] == f"step_{end}"] for end in ("begun", "done")
     }
@@ -555,7 +564,7 @@ def _tier(file: RunFile) -> Tier:
 
 
 def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
-    verb = "undoing" if undo else "resuming"
+    verb = "roll back" if undo else "resume"
     return printable(f"{verb} {runbook.title} on cluster {file.began.get('cluster')} (run {file.run_id})")
 
 
@@ -575,7 +584,7 @@ def _check_rest(runbook: Runbook, run: Run, plan: Plan) -> None:
         CtlError: `refused`.
     """
     if (error := refusal(plan.findings, plan.what)) is not None:
-        error.add_hint(run.how_to_continue(runbook, way_back=True, when="once the rules hold"))
+        error.add_hint(run.how_to_continue(runbook, way_back=True, when="once the checks pass"))
         raise _brief_refusal(run.session, error, plan)
 
 
@@ -583,17 +592,19 @@ def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile
     """Report that the run has ended. Write its receipt if a crash prevented that."""
     message = str(file.records[-1].get("message"))
     if file.outcome == "done" and not undo:
-        session.output.note(f"run {file.run_id} was done before; nothing is done now, and this is its result:")
+        session.output.note(f"run {file.run_id} has already finished, with this result:")
         _finish(session, runbook, journal)
     elif file.outcome == _FINISHED_ELSEWHERE and not undo:
         _show_unchanged(session, runbook, str(file.began.get("cluster")), file.run_id, message)
     elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
         raise CtlError("refused", f"{message}; nothing was done", hint=see("doctor"), rule_ids=["run-open"])
     elif undo and file.outcome != "done":
-        _show_undone(session, journal, f"run {file.run_id} ended as {file.outcome}: there is nothing to undo")
+        _show_undone(
+            session, journal, f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
+        )
     else:
         hint = see("runs show", file.run_id)
-        raise CtlError("refused", f"run {file.run_id} has ended: {file.outcome}", hint=hint, rule_ids=["run-open"])
+        raise CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])
 
 
 def _check_receipt(file: RunFile) -> None:
@@ -604,17 +615,15 @@ def _check_receipt(file: RunFile) -> None:
     """
     receipt = check_receipt(file)
     if receipt is not None and not receipt["matches"]:
-        message = (
-            f"{receipt['path']} does not match {file.path}: lines are missing at its end, or one of the files was changed"
-        )
-        raise CtlError("journal_damaged", message, hint=Advice("check with", Command("runs show", file.run_id)))
+        message = f"{receipt['path']} does not match {file.path}: the journal is cut short, or one of the two was changed"
+        raise CtlError("journal_damaged", message, hint=Advice("to see the journal", Command("runs show", file.run_id)))
 
 
 def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observation:
     """Poll the cluster of a run.
 
     Args:
-        by_name: The run changes the id, so the name of the context must do, and no node need answer.
+        by_name: The run changes the id of the cluster, so only the name is compared, and no node has to answer.
 
     Raises:
         CtlError: This is not the cluster of the run, or not the one named by `--confirm`.
@@ -632,7 +641,7 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
             "refused",
             f"run {file.run_id} belongs to cluster {wanted!r}, but this is "
             f"{'another cluster of that name' if observed.cluster == wanted else repr(observed.cluster)}; nothing was done",
-            hint=f"choose the right one: -c NAME, or -e {' -e '.join(file.began.get('endpoints', []))}",
+            hint=f"choose the run's cluster with -c NAME, or -e {' -e '.join(file.began.get('endpoints', []))}",
             rule_ids=["same-cluster"],
         )
     return observed
@@ -646,9 +655,7 @@ def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
     """
     begun, known = file.began.get("steps"), [step.name for step in runbook.steps(run)]
     if begun != known:
-        message = (
-            f"run {file.run_id} has the steps {begun}, but {runbook.name} of this version has {known}; nothing was done"
-        )
+        message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}; nothing was done"
         hint = f"use the version of raftctl that started it: {file.began.get('version')}"
         raise CtlError("journal_damaged", message, hint=hint)
 
@@ -663,13 +670,13 @@ def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journ
     failed.
     """
     what, cause = (
-        ("the run was aborted", "as requested") if why is None else ("the run had failed, and its undo is finished", why)
+        ("the run was aborted", "as requested") if why is None else ("finished the rollback of a run that had failed", why)
     )
     with _releasing(runbook, run, journal, lock):
         signals.ignore_all()
         ended = run.back(runbook, what, CtlError("aborted", cause))
         if ended.code == "undone" and why is not None:
-            ended.add_hint("to start anew", runbook.command)
+            ended.add_hint("to start again", runbook.command)
         if ended.code != "undone" or why is not None:
             raise ended
         _remember(runbook, run, "undone")

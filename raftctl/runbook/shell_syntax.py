@@ -27,7 +27,7 @@ _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish
 JOINS_WORDS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
 """Programs that send all words behind them to the shell of another machine, operators included."""
 _DOUBLED: Final = re.compile(r"\{\{-?\s*(\.[^{}]*|[A-Za-z][A-Za-z0-9_-]*)\s*-?\}\}")
-_SHELL_HINT: Final = "write sh -c '…' around the whole command; on another machine: ssh HOST '…'"
+_SHELL_HINT: Final = "wrap the whole command in sh -c '…', or for another machine in ssh HOST '…'"
 
 
 def check_plain(template: str, where: str) -> None:
@@ -40,7 +40,7 @@ def check_plain(template: str, where: str) -> None:
     gaps = _WORD.split(template.strip())
     if any("\n" in gap and shutil.which(word) for gap, word in zip(gaps, words, strict=False)):
         hint = "make each line a step of its own, or write sh -c '…' around all of them"
-        raise CtlError("config", f"{where}: this is several lines, and a command is one", hint=hint)
+        raise CtlError("config", f"{where}: the command has several lines, but only one command can be run", hint=hint)
     for word, following in itertools.pairwise([*_local(words), ""]):
         starts_program = (word == "|" or _ends_command(word)) and shutil.which(following)
         redirects = re.fullmatch(r"\d*(?:<|>>?)", word) and following.startswith(("/", "~"))
@@ -59,13 +59,13 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
     if not _WITH_SHELL & {word.rpartition("/")[2] for word in words}:
         found += [word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))]
     if found:
-        yield f"{where}: {found[0]} is passed as an argument, as there is no shell; if that is meant, put it in single quotes"
+        yield f"{where}: {found[0]} is passed as an argument, as there is no shell; if you want that, put it in single quotes"
     if "\n" in _WORD.sub("", template.strip()):
-        yield f"{where}: all lines are one command; if that is meant, write it on one line"
+        yield f"{where}: all lines are run as one command; if you want that, write it on one line"
     for doubled in _DOUBLED.finditer(template):
         word = doubled[1].strip()
         if word.startswith(".") or word in names:
-            yield f"{where}: {doubled[0]} becomes {{{word}}}, as a doubled brace is a brace; for both write {{{{{doubled[0]}}}}}"
+            yield f"{where}: {doubled[0]} becomes {{{word}}}, as a doubled brace stands for one; to keep both, write {{{{{doubled[0]}}}}}"
 
 
 def _local(words: list[str]) -> Iterator[str]:
@@ -85,4 +85,4 @@ def check_program(word: str, where: str) -> None:
     """
     if shutil.which(word) is None:
         what = f"there is no program {word!r}" if word else "the program has no name"
-        raise CtlError("config", f"{where}: {what} on this machine", hint="write its whole path, or install it")
+        raise CtlError("config", f"{where}: {what} on this machine", hint="give its full path, or install it")

@@ -1,9 +1,16 @@
-"""Runs that the cluster knows of: how they are shown, and how one is finished whose journal is gone.
+"""Finishes a run whose journal is gone, and shows the run that the cluster knows of.
 
-The lock holds the progress of its run, and stays when it expires. The same command starts anew if
-its rules hold, as what was done earlier need not be so now. If they fail only because of the steps
-of the earlier run, it goes on from that run's progress, with a journal of its own. Parameters and
-commands always come from the command line and the context, never from the cluster.
+The problem: a CI runner dies in the middle of a rejoin, and its journal dies with it. The node is
+left stopped, and the job is retried on another machine.
+
+The simple answer is to start again. But the rules of a new run refuse a cluster with a stopped node.
+To resume blindly is wrong, too: the first steps may no longer be in effect, and any client that can
+write the lock could choose what raftctl runs.
+
+The design: the lock holds the progress of its run, and stays when it expires. The same command starts
+from the first step if its rules hold. If they fail only because of the earlier run's steps, the
+command continues from that run's progress, with a journal of its own. Parameters and commands always
+come from the command line and the context, never from the cluster.
 Source: docs/runbooks.md.
 """
 
@@ -39,7 +46,7 @@ _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healt
 
 
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
-    """Return the run that is at work or has stopped; None if there is none, or nobody can say."""
+    """Return the run that is in progress or has stopped; None if there is none, or no node can tell."""
     if observed.is_etcd:
         held = visible_lock(session, observed)
         run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
@@ -72,7 +79,7 @@ class Planned(NamedTuple):
 
     Attributes:
         findings: The rules of the plan after `--override`.
-        earlier: The run whose steps it goes on from, if any.
+        earlier: The run whose steps the plan continues, if any.
         took_over: The unfinished runs with the same goal, also if the plan starts anew.
     """
 
@@ -111,8 +118,10 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     assert earlier is not None
     lock = no_lock(observed, 0, holder)
     if not observed.quorum.reached and dead is None:
-        why = f"without a quorum it cannot be seen whether run {printable(earlier.lock.holder.run)} is still at work"
-        lock = unknown(lock.rule, why, lock.threshold, hint="if its process is gone: --override no-lock", overridable=True)
+        why = f"without a quorum, raftctl cannot tell whether run {printable(earlier.lock.holder.run)} is still in progress"
+        lock = unknown(
+            lock.rule, why, lock.threshold, hint="if the run's process is gone, add --override no-lock", overridable=True
+        )
     plan = _finishing(session, runbook, observed, earlier, fresh, lock)
     rules = {item.rule for item in plan.findings}
     findings = with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules])
@@ -134,10 +143,10 @@ def _finishing(
     kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
     return Plan(
         cluster=observed.cluster,
-        what=printable(f"finishing {'the undo of ' * progress.undoing}{stage.what} on cluster {observed.cluster}"),
+        what=printable(f"finish {'the rollback of ' * progress.undoing}{stage.what} on cluster {observed.cluster}"),
         findings=[*kept, *_same_driver(runbook, observed, stage, left), lock],
         steps=sentences(left, undo=progress.undoing),
-        notes=[printable(f"{holder.operator} began it on {holder.host} at {holder.since}, as run {holder.run}")],
+        notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
     )
@@ -158,10 +167,10 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
         if step.driver == "http" and status is None:
             why = ", which cannot start a process that is down"
         elif was == "http" and status is not None and status.stopped and (stage.progress.undoing or not step.stops):
-            why = ", which cannot go on while the engine is stopped inside its process"
-        measured = f"the run began with the driver {was} for node {node}, and this one has {step.driver}{why}"
+            why = ", which cannot continue while the engine is stopped inside its process"
+        measured = f"the run used the driver {was} for node {node}, but this command uses {step.driver}{why}"
         hint = _with_driver(runbook, stage, node, was)
-        found.append(finding("same-driver", not why, measured, "the driver that began the run", hint=hint))
+        found.append(finding("same-driver", not why, measured, "the same driver as before", hint=hint))
     refused = [item for item in found if item.verdict.refuses]
     return refused[:1] or [msgspec.structs.replace(item, verdict=Verdict.WARN) for item in found[:1]]
 

@@ -58,7 +58,7 @@ def test_a_run_of_the_local_driver_whose_raftctl_was_killed_is_gone_on_with(sand
     run = sandbox.last_run()
     ended = sandbox.raftctl("runs", verb, run["run"], code=None)
     if ended.code == 9:
-        assert "nothing was undone" in ended.stderr
+        assert "cannot be rolled back" in ended.stderr
         sandbox.raftctl("runs", "resume", run["run"])
     run = sandbox.last_run()
     assert run["outcome"] == ("undone" if verb == "abort" and ended.code == 0 else "done")

@@ -200,8 +200,10 @@ class Command(Terminal):
         """Fail a request that takes the quorum away. Only deaths count that raftctl could know of."""
         world, machine = self.world, exchange.machine
         self.look()
+        if not self.dead or network.cuts:
+            return
         voters, metrics = set(world.voters), machine.metrics
-        if not self.dead or network.cuts or metrics is None or not _is_majority(voters - self.dead, voters):
+        if metrics is None or not _is_majority(voters - self.dead, voters):
             return
         changes, is_overridden = exchange.changes, self.has("--override") or self.origin.has("--override")
         if ("stop-raft", machine.id) in changes and world.membership.is_member(metrics.me) and metrics.recovery is None:

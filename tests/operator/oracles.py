@@ -123,7 +123,11 @@ def _judge(world, command, before):
     _judge_changes(world, command)
     if command.code == 0 and not command.is_dry:
         _judge_effects(world, command)
-    if command.code == 8 or (command.code == 130 and "undone" in command.err.text) or _has_aborted(command):
+    if (
+        command.code == 8
+        or (command.code == 130 and re.search("rolled back|nothing to roll back", command.err.text))
+        or _has_aborted(command)
+    ):
         _judge_undo(world, command)
     if (
         command.code not in {9, KILLED}

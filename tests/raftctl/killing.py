@@ -133,7 +133,7 @@ class Killer:
                 assert the_run().outcome == "undone"
                 return "undone"
             assert (ended.code, no_way_back is None) == (9, False), ended.err
-            assert no_way_back in ended.error["message"].partition("nothing was undone: ")[2]
+            assert no_way_back in ended.error["message"].partition("cannot be rolled back, because ")[2]
             assert "runs abort" not in ended.error["hint"]
             run_id = the_run().run_id
             assert self._raftctl(f"runs show {run_id} -o json").data["next"] == [f"raftctl runs resume {run_id}"]

@@ -136,7 +136,7 @@ class Operator:
             new = max(self.world.nodes) + 1
             self.world.starts_empty(new)
             fix = fix.replace("HOST", self.world.address(new)["management"])
-        for line in re.findall(r"raftctl ([^;]+)", fix.partition("; or, to undo it: ")[0]):
+        for line in re.findall(r"raftctl ([^;]+)", fix.partition("; or, to roll it back: ")[0]):
             words = shlex.split(line.partition(", or")[0].partition(", unless")[0])
             sure = [] if words[0] in READS else ["--yes", "--confirm", "demo"]
             self.raftctl("", *self.world.options, *words, *ENDLESS.get(words[0], []), *sure)

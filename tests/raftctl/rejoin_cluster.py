@@ -8,6 +8,7 @@ up one step further.
 
 from __future__ import annotations
 
+import functools
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from unittest import mock
 import httpx
 
 from raft_engine.common.run_record import LOCK_KEY
+from raftctl.actions.settling import Settling
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import DIGEST, FakeCluster, Json, log_id, problem
 
@@ -134,7 +136,8 @@ class RejoinCluster(FakeCluster):
 
     @contextmanager
     def serving(self) -> Iterator[Self]:
-        with mock.patch.object(runner, "TRANSIENT_S", 0.0), super().serving():  # nothing passes here by itself
+        impatient = functools.partial(Settling, most_s=0.0)  # nothing passes here by itself
+        with mock.patch.object(runner, "Settling", impatient), super().serving():
             yield self
 
     def _has_quorum(self) -> bool:

@@ -12,13 +12,14 @@ import re
 import httpx
 import pytest
 
+from raftctl.actions.settling import Settling
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.endpoint_selection import ALONE_S
 from raftctl.client.http import Http
 from raftctl.client.transport import no_answer
 from raftctl.config.file import ConfigFile
 from raftctl.config.settings import Flags
-from raftctl.deadline import TRANSIENT_S, Deadline
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.session import Session, no_answer_error
 from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of, url
@@ -235,7 +236,7 @@ def slow(cluster, clock):
 @pytest.mark.usefixtures("slow")
 @pytest.mark.parametrize("ms", range(1000, 1400, 80))
 def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, monkeypatch, ms):
-    monkeypatch.setattr("raftctl.runbook.runner.TRANSIENT_S", TRANSIENT_S)  # the fake cluster sets it to 0
+    monkeypatch.setattr("raftctl.runbook.runner.Settling", Settling)  # the fake cluster gives it no time
     cluster.lead(None)
     cluster.down |= {1: REFUSED, 3: REFUSED}
     whole = raftctl("rolling-restart --yes -o json", code=5).error["message"]
@@ -284,6 +285,14 @@ def test_keys_are_there_at_once_beside_nodes_that_hang(cluster, raftctl, clock, 
     hanging |= silent
     raftctl(line)
     assert clock.now <= BEGUN + ALONE_S
+
+
+def test_nodes_that_had_no_time_to_answer_are_not_called_silent(cluster, raftctl):
+    cluster.answers("/v1/kv", *[cluster.never] * 3, method="GET")
+    cluster.down[1] = REFUSED
+    error = raftctl("kv delete --prefix a --yes --timeout 4s -o json", code=4).error
+    assert "no node answers" not in error["message"]
+    assert "longer --timeout" in error["hint"]
 
 
 def test_a_key_is_read_beside_an_endpoint_that_hangs_however_little_time_there_is(cluster, raftctl, clock, hanging):

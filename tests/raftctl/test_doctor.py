@@ -417,7 +417,7 @@ def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, ra
     assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
     run_id = unfinished_rejoin()
     resume, abort = f"raftctl runs resume {run_id}", f"raftctl runs abort {run_id}"
-    assert f"run {run_id} granted it: {resume}; or, to undo it: {abort}" == found(raftctl)["armed"]["fix"]
+    assert f"run {run_id} granted it: {resume}; or, to roll it back: {abort}" == found(raftctl)["armed"]["fix"]
 
 
 def test_no_abort_is_offered_for_a_run_that_has_no_way_back(cluster, raftctl):

@@ -95,7 +95,7 @@ def test_only_retired_data_that_need_not_stay_is_removed(retired, raftctl):
     raftctl("retired remove --yes", code=2)
     assert ["not-needed"] == raftctl(f"retired remove retired-2 {CONFIRMED} -o json", code=5).error["rule_ids"]
     raftctl(f"retired remove retired-3 {CONFIRMED}", code=13)
-    assert "retired-2 stays: it is the only copy" in raftctl(f"retired remove {CONFIRMED}").out
+    assert "retired-2 is kept: it is the only copy" in raftctl(f"retired remove {CONFIRMED}").out
     assert [(2, "retired-1")] == [(node, body["retired"]) for _, node, _, body in retired.mutations]
 
 

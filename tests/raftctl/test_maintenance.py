@@ -40,7 +40,7 @@ def test_leadership_goes_to_a_drained_node_when_there_is_no_other(cluster, raftc
 def test_the_drain_of_a_silent_node_sends_to_a_doctor_that_can_be_called(cluster, raftctl):
     cluster.down[3] = httpx.ReadTimeout("paused")
     hint = raftctl("drain 3 --yes -o json", code=5).error["hint"]
-    assert "or restart it if it hangs; for its problems: raftctl doctor" in hint
+    assert "or restart it if it hangs; to see its problems: raftctl doctor" in hint
     assert "doctor --node" not in hint
 
 
@@ -141,10 +141,10 @@ def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
 def test_plan_and_result_say_what_a_restart_of_the_engine_applies(cluster, raftctl):
     cluster.nodes[3]["version"] = "0.1.0"
     steps = " ".join(raftctl("rolling-restart --dry-run -o json").data["steps"])
-    assert "restarts the engine of nodes 2 and 1 inside the process; it reads node.toml again" in steps
+    assert "restarts only the engine of nodes 2 and 1, which reads node.toml again" in steps
     assert "node 3 runs version 0.1, which reads node.toml only when its process starts" in steps
-    assert "a new version needs a new process: --driver command, local or manual" in steps
-    assert "reloaded:  node.toml of nodes 2, 3 and 1; the processes and their version are the same" in raftctl(RESTART).out
+    assert "to upgrade, restart the process with --driver command, local or manual" in steps
+    assert "reloaded:  node.toml of nodes 2, 3 and 1 (the processes were not restarted)" in raftctl(RESTART).out
 
 
 def test_a_file_that_a_node_would_refuse_stops_nothing(cluster, raftctl):
@@ -165,7 +165,7 @@ def test_settings_that_a_node_did_not_take_up_hold_the_others_up(cluster, raftct
 
     cluster.answers("/v1/node/start-raft", keeps_its_settings, node=2)
     ended = raftctl(RESTART, code=8)
-    assert "restarted with its earlier settings: node 2: listen.management changed" in ended.err
+    assert "restarted with its old settings: node 2: listen.management changed" in ended.err
     assert "--driver command, local or manual" in ended.err
     assert [1, 2, 1] == cluster.starts()
 

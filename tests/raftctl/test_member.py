@@ -19,7 +19,7 @@ def test_a_learner_is_added(cluster, raftctl):
     assert body["expect"]["membership_log_id"] == {"term": 0, "node_id": 0, "index": 1}
 
 
-def test_a_learner_that_lags_is_not_promoted(cluster, raftctl):
+def test_a_learner_that_lags_is_not_promoted(cluster, raftctl, clock):
     cluster.add_learner()
     cluster.target(4).update(lag=6000)
     error = raftctl("member promote 4 --yes -o json", code=5).error

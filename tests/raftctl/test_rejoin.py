@@ -9,9 +9,9 @@ import json
 import httpx
 import pytest
 
+from raftctl.actions.settling import Settling
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
-from raftctl.runbook import runner
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.steps import catch_up
 from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem, url
@@ -84,27 +84,18 @@ def test_a_rule_that_does_not_hold_refuses_with_its_numbers(cluster: RejoinClust
     ],
 )
 def test_a_momentary_problem_is_checked_again(cluster, raftctl, monkeypatch, ill, well):
-    def poll(_seconds: float, every_s: float):
-        return lambda: cluster.target(2).update(well) is None
-
     cluster.target(2).update(ill)
-    monkeypatch.setattr(runner, "poll", poll)
+    monkeypatch.setattr(Settling, "again", lambda *_: cluster.target(2).update(well) is None)
     raftctl(LINE)
     assert ORDER == cluster.levers()
 
 
 @pytest.mark.parametrize("line", [LINE, "rejoin-node 3 --dry-run", "explain rejoin-node 3"])
 def test_what_does_not_pass_by_itself_is_refused_at_once_and_so_is_a_dry_run(cluster, raftctl, monkeypatch, line):
-    def poll(_seconds: float, every_s: float):
-        def again() -> bool:
-            raise AssertionError("looked again")
-
-        return again
-
     cluster.target(2)["last_ack_ms_ago"] = 5000.0
     if line == LINE:
         cluster.nodes[3].update(free_bytes=1000)
-    monkeypatch.setattr(runner, "poll", poll)
+    monkeypatch.setattr(Settling, "again", lambda *_: pytest.fail("looked again"))
     raftctl(line, code=0 if "explain" in line else 5)
 
 
@@ -189,7 +180,7 @@ def test_a_failure_after_the_wipe_gives_the_node_its_data_back(cluster, raftctl)
     cluster.answers("/v1/node/start-raft", problem(500, "start_failed", "no such directory"))
     error = raftctl(f"{LINE} -o json", code=8).error
     assert "no such directory" in error["message"]
-    assert "undone: Start node 3; " in error["message"]
+    assert "rolled back, and node 3 has its old data" in error["message"]
     assert WELL == cluster.state_of(3)
     assert {} == cluster.retired[3]
     assert cluster.nodes[3]["last_log"]["index"] >= 100
@@ -211,13 +202,13 @@ def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raft
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
     error = raftctl(f"{LINE} -o json", code=9).error
-    assert "undoing 'Stop the engine of node 3" in error["message"]
-    assert "to finish the undo: raftctl runs resume" in error["hint"]
+    assert "the rollback of 'Stop the engine of node 3" in error["message"]
+    assert "to finish the rollback: raftctl runs resume" in error["hint"]
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
     ended = raftctl(f"runs resume {run.run_id} -o json", code=8)
     assert ("undone", True) == (ended.error["code"], "no such directory" in ended.error["message"])
-    assert "undone: Stop the engine of node 3" in ended.error["message"]
+    assert "rolled back, and node 3 has its old data" in ended.error["message"]
     assert "as requested" not in ended.error["message"]
     assert "" == ended.out
     assert WELL == cluster.state_of(3)
@@ -243,7 +234,7 @@ def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluste
 
     cluster.answers("/v1/barrier", lambda request: cluster._act(1, "/v1/barrier", json.loads(request.content)), grows)
     error = raftctl(f"{LINE} -o json", code=9).error
-    assert "nothing was undone" in error["message"]
+    assert "cannot be rolled back" in error["message"]
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
     assert cluster.wipes == 1
@@ -337,7 +328,7 @@ def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
     for node, digest in ((1, "ab"), (3, "cd")):
         reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
         cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
-    assert "runs another program than node 1" in raftctl(LINE, code=9).err
+    assert "node 1 runs a different program" in raftctl(LINE, code=9).err
 
 
 # -- the directory is lost -------------------------------------------------------------------------
@@ -627,7 +618,7 @@ def test_after_an_undo_that_failed_the_hint_says_what_going_on_would_do(cluster,
     raftctl(LINE, code=9)
     (run,) = read_runs()
     hint = raftctl(f"runs {verb} {run.run_id} -o json", code=9).error["hint"]
-    assert f"once the cause is fixed, to finish the undo: raftctl runs resume {run.run_id}" in hint
+    assert f"once the cause is fixed, to finish the rollback: raftctl runs resume {run.run_id}" in hint
     raftctl(f"runs {verb} {run.run_id}", code=code)
 
 
@@ -638,7 +629,9 @@ def test_numbers_that_the_table_has_shown_are_not_repeated(cluster, raftctl):
     cluster.target(2).update(lag=6000)
     err = raftctl(LINE, code=5).err
     assert err.count("6000 entries behind") == 1
-    assert "error: rejoin node 3 of cluster demo is refused, nothing was changed: others-healthy does not hold\n" in err
+    assert (
+        "error: refused to rejoin node 3 of cluster demo, and nothing was changed: the check others-healthy failed\n" in err
+    )
 
 
 def test_an_override_is_offered_only_if_it_is_sufficient(cluster, raftctl):

@@ -26,7 +26,7 @@ def test_the_points_cover_a_whole_run(cluster, killer):
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_that_died_is_finished_or_undone(cluster: RejoinCluster, killer: Killer, point: int, verb: str):
     if killer.kills(LINE, point):
-        assert_ended(cluster, killer.end_with(verb, cluster, "the barrier"))
+        assert_ended(cluster, killer.end_with(verb, cluster, "new data"))
 
 
 @pytest.mark.parametrize("verb", ["resume", "abort"])
@@ -86,7 +86,7 @@ BLANK_POINTS = 68
 def test_a_run_of_way_b_that_died_is_finished_or_undone(cluster: RejoinCluster, killer: Killer, point: int, verb: str):
     cluster.lose(3)
     if killer.kills(BLANK, point):
-        is_done = killer.end_with(verb, cluster, "the configuration contains the new incarnation") == "done"
+        is_done = killer.end_with(verb, cluster, "is already admitted") == "done"
         assert WELL | {"fenced": not is_done} == cluster.state_of(3)
         assert (["b" * 32 if is_done else "3" * 32], []) == (cluster.incarnations[3], cluster.learners)
     assert "/v1/node/wipe" not in cluster.paths

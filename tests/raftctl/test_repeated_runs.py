@@ -73,7 +73,7 @@ def test_a_resume_is_rehearsed_while_no_node_answers(cluster, raftctl, killer):
     killer.kills(REJOIN, "after node/wipe")
     killer.again()
     cluster.down.update(dict.fromkeys((1, 2, 3), REFUSED))
-    assert "cannot be checked" in raftctl(f"runs resume {the_run().run_id} --dry-run").err
+    assert "cannot run the checks" in raftctl(f"runs resume {the_run().run_id} --dry-run").err
 
 
 def test_a_restart_that_left_no_node_stopped_starts_anew_and_closes_the_dead_run(raftctl, killer):

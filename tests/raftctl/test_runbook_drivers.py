@@ -147,7 +147,7 @@ def test_a_child_that_keeps_the_output_open_is_not_waited_for(cluster, client, s
 
 
 def test_what_a_command_did_is_seen_at_the_node_and_not_believed(client, site: Site):
-    with pytest.raises(CtlError, match="the command succeeded, but node 3 is not stopped"):
+    with pytest.raises(CtlError, match="the command succeeded, but node 3 has not stopped"):
         driver(client, site.entry(), looks=100).stop()
 
 
@@ -213,13 +213,13 @@ def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, cl
 def test_one_answer_that_is_lost_is_no_stop(cluster, client):
     lost = httpx.ConnectError("[Errno 111] Connection refused")
     cluster.answers("/v1/status", lost, lost, method="GET", node=3)
-    with pytest.raises(CtlError, match="not observed within 1 m 00 s: stop the process"):
+    with pytest.raises(CtlError, match="not done within 1 m 00 s: stop the process"):
         person(client, [], lambda: None).stop()
 
 
 def test_an_operator_that_does_nothing_is_waited_for_and_then_the_step_fails(cluster, client):
     cluster.nodes[3]["state"] = "shutdown"
-    with pytest.raises(CtlError, match="not observed within 1 m 00 s: start the process"):
+    with pytest.raises(CtlError, match="not done within 1 m 00 s: start the process"):
         person(client, [], lambda: None).start()
 
 

@@ -169,7 +169,7 @@ def test_a_failure_is_undone_latest_first_and_a_step_without_undo_left_out(toy, 
     toy.acts["do c"] = fails()
     error = ended(start)
     assert ("undone", 8) == (error.code, error.exit_code)
-    assert "Step c failed: it did not work; undone: Step c; Step a" in error.message
+    assert "'Step c' failed: it did not work; rolled back 'Step c' and 'Step a'" in error.message
     assert ["undo c", "undo a"] == toy.calls[-2:]
     assert {} == cluster.keys
     assert "undone" == the_run().outcome
@@ -193,7 +193,7 @@ def test_ctrl_c_undoes_and_is_130(toy):
 
     toy.acts["do b"] = interrupted
     error = ended(start)
-    assert (130, "interrupted; undone: Step a") == (error.exit_code, error.message)
+    assert (130, "interrupted; rolled back 'Step a'") == (error.exit_code, error.message)
     assert "interrupted" == the_run().outcome
 
 
@@ -202,7 +202,7 @@ def test_when_there_is_no_way_back_it_says_why_and_secures(toy, monkeypatch):
     monkeypatch.setattr(Toy, "reason", "the bridge is burnt")
     error = ended(start)
     assert 9 == error.exit_code
-    assert "nothing was undone: the bridge is burnt" in error.message
+    assert "cannot be rolled back, because the bridge is burnt" in error.message
     assert error.hint is not None
     assert "runs resume" in error.hint
     assert "runs abort" not in error.hint
@@ -215,7 +215,7 @@ def test_nothing_is_changed_when_it_is_unknown_whether_it_can_be_undone(toy, mon
     monkeypatch.setattr(Toy, "why_no_undo", lambda self, run: fails("unauthorized", "no token")(run))
     error = ended(start)
     assert 9 == error.exit_code
-    assert "it is unknown whether it can be undone: no token" in error.message
+    assert "it is unknown whether a rollback is possible: no token" in error.message
     assert "verify b" == toy.calls[-3]
     assert "needs_attention" == the_run().outcome
 
@@ -252,7 +252,7 @@ def test_an_undo_that_fails_can_be_gone_on_with_and_only_undoes(toy):
     toy.acts |= {"do c": fails(), "undo a": fails(message="no power")}
     error = ended(start)
     assert (9, "needs_attention") == (error.exit_code, the_run().outcome)
-    assert "undoing 'Step a' also failed: no power" in error.message
+    assert "the rollback of 'Step a' also failed: no power" in error.message
     assert "runs resume" in error.hint
     toy.acts.clear()
     toy.calls.clear()
@@ -268,7 +268,7 @@ def test_a_run_that_is_over_is_not_gone_on_with(toy, capsys):
     done = list(toy.calls)
     capsys.readouterr()
     resume()  # shows the receipt again
-    assert "nothing is done now" in capsys.readouterr().err
+    assert "has already finished" in capsys.readouterr().err
     assert done == toy.calls
     assert "done" == the_run().outcome
     error = ended(abort)
@@ -365,7 +365,7 @@ def test_a_run_of_a_version_with_other_steps_is_not_guessed_at(toy, monkeypatch)
     toy.acts |= {"do c": fails(), "undo a": fails()}
     ended(start)
     monkeypatch.setattr(Toy, "steps", lambda self, run: [self._step("a")])
-    assert "but toy of this version has ['a']" in ended(resume).message
+    assert "but this version of raftctl has ['a']" in ended(resume).message
 
 
 def test_the_receipt_is_kept_once_with_the_head_of_the_journal(toy, capsys):
@@ -415,7 +415,7 @@ def test_a_rule_that_fails_keeps_its_step_from_beginning(toy, monkeypatch):
 def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, monkeypatch, node_of_a, goes_on):
     with_steps(monkeypatch, nodes={"a": [node_of_a], "c": [3]})
     toy.acts |= {"do c": fails(), "undo c": fails(message="no power")}
-    assert "undoing 'Step c' also failed: no power" in ended(start).message
+    assert "the rollback of 'Step c' also failed: no power" in ended(start).message
     assert ("undo a" in toy.calls) is goes_on
     toy.acts.clear()
     toy.calls.clear()
@@ -426,7 +426,7 @@ def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, m
 def test_work_on_several_nodes_names_those_that_are_left(toy):
     done = []
     toy.acts["do a"] = lambda run: run.for_each([1, 2, 3], lambda node: fails()(run) if node == 2 else done.append(node))
-    assert "node 2 is left to do" in ended(start).message
+    assert "the step failed on node 2" in ended(start).message
     assert done == [1, 3]
 
 

@@ -154,7 +154,7 @@ def test_a_journal_of_a_later_format_is_not_guessed_at():
     journal = Journal.begin("test")
     journal.write("run_begun", run=journal.run_id, journal=2)
     journal.close()
-    with pytest.raises(CtlError, match="format 2, this version reads up to 1"):
+    with pytest.raises(CtlError, match="has format 2, but"):
         Journal.reopen(journal.run_id)
 
 

@@ -43,7 +43,7 @@ def test_runs_are_listed_with_what_became_of_them(raftctl, stuck):
 
 
 @pytest.mark.parametrize("verb", ["resume", "abort"])
-@pytest.mark.parametrize("why", ["is no longer a member", "has another data directory now"])
+@pytest.mark.parametrize("why", ["is no longer a member", "has a different data directory now"])
 def test_run_whose_node_is_gone_ends_and_leaves_it_alone(raftctl, cluster, stuck, verb, why):
     if "member" in why:
         cluster.voters = [1, 2]
@@ -52,7 +52,7 @@ def test_run_whose_node_is_gone_ends_and_leaves_it_alone(raftctl, cluster, stuck
         cluster.lose(3)
     cluster.requests.clear()
     got = raftctl(f"runs {verb} {stuck} -o json", code=8 if verb == "resume" else 0)
-    assert f"node 3 {why}, and is left as it is" in got.out + got.err
+    assert f"node 3 {why}, so it was not touched" in got.out + got.err
     assert {*cluster.levers()} <= {"/v1/trigger/allow-next-revert"}
     assert not any(target["revert_armed"] for target in cluster.nodes[1]["replication"].values())
     assert [run.outcome for run in read_runs()] == ["undone"]
@@ -96,7 +96,7 @@ def test_of_two_runs_of_one_second_the_later_one_is_listed_first_and_old_names_a
 def test_a_refusal_names_the_run_that_did_not_end(cluster, raftctl, stuck, line):
     hint = raftctl(f"{line} -o json", code=5).error["hint"]
     assert hint.startswith(
-        f"run {stuck} is unfinished: raftctl runs resume {stuck}; or, to undo it: raftctl runs abort {stuck}"
+        f"run {stuck} is unfinished: raftctl runs resume {stuck}; or, to roll it back: raftctl runs abort {stuck}"
     )
 
 
@@ -122,7 +122,7 @@ def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl
     cluster.keys[b"raftctl/lock"] = (msgspec.json.encode(holder), 7)
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["no-lock"] == error["rule_ids"]
-    assert "gone, on its machine: raftctl runs resume one; or, to undo it: raftctl runs abort one" in error["hint"]
+    assert "gone, type on its machine: raftctl runs resume one; or, to roll it back: raftctl runs abort one" in error["hint"]
 
 
 def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):
@@ -305,7 +305,7 @@ def test_the_commands_in_a_journal_from_elsewhere_are_shown_before_it_is_taken_i
     copy.write_bytes(run.path.read_bytes().partition(b"\n")[0] + b"\n")  # as if it had been interrupted
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     refused = raftctl("runs resume", str(copy), code=2)
-    assert "did not begin on this machine" in refused.err
+    assert "was started on another machine" in refused.err
     assert "it runs: false demo" in refused.err
     assert "it runs: true back" in refused.err
     assert "it runs: true back" in raftctl("runs resume --dry-run", str(copy)).out

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from raftctl.actions.settling import Settling
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
+from raftctl.runbook import runner
 from raftctl.runbook.drivers.command import CommandDriver
-from tests.raftctl.fake_cluster import REFUSED
+from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.killing import the_run
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, CommandError, RejoinCluster
@@ -151,3 +155,48 @@ def test_other_runbooks_wait_for_a_quorum_too(raftctl, killer, line, point, node
             dies(cluster, one)
         assert killer.go_on("resume", code=5).error["rule_ids"] == ["quorum-stays"]
         assert request_path not in cluster.paths
+
+
+def test_a_run_past_its_point_of_no_return_begins_no_rollback_while_its_node_is_down(cluster, killer):
+    assert killer.kills(REJOIN, "before barrier#2")
+    dies(cluster, 3)
+    killer.go_on("resume", code=9)
+    assert not the_run().progress.undoing
+    returns(cluster, 3)
+    killer.go_on("resume")
+    assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
+
+
+@pytest.fixture
+def patient(cluster, clock):
+    """The runner waits for the cluster to settle, as it does outside the tests."""
+    with mock.patch.object(runner, "Settling", Settling):
+        yield
+
+
+@pytest.mark.parametrize(("election_ms", "code"), [(600, 5), (6000, 0)])
+def test_a_plan_waits_for_a_stalled_voter_as_long_as_a_few_elections_take(
+    cluster, raftctl, clock, patient, election_ms, code
+):
+    for node in cluster.nodes.values():
+        node["election_timeout_max_ms"] = election_ms
+    moves, well_at = cluster._time_goes_by, clock.now + 15.0
+
+    def stalls():
+        moves()
+        cluster.target(2).update(last_ack_ms_ago=9000 if clock.now < well_at else 1)
+
+    cluster._time_goes_by = stalls
+    raftctl(REJOIN, code=code)
+
+
+def test_an_election_between_the_plan_and_the_lock_is_waited_out(cluster, raftctl, patient):
+    cluster.answers("/v1/kv/raftctl/lock", *[problem(503, "no_quorum")] * 4, method="PUT")
+    raftctl(REJOIN)
+
+
+def test_a_transfer_waits_for_a_target_that_has_just_started(cluster, raftctl, clock):
+    well_at = clock.now + 5.0
+    cluster.hooks.append(lambda _request: cluster.target(2).update(state="probe" if clock.now < well_at else "replicate"))
+    raftctl("transfer-leader --to 2 --yes --dry-run", code=5)
+    raftctl("transfer-leader --to 2 --yes")

@@ -76,7 +76,7 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     assert said in " ".join(raftctl("status").out.split())
     assert raftctl("status -o json").data["run"]["step"] == 4
     (finding,) = raftctl("doctor -o json").data["findings"]
-    advice = f"nothing to do, unless it was killed: that shows within about {TTL_S / 60:g} minutes"
+    advice = f"if the run was killed, doctor reports that within about {TTL_S / 60:g} minutes"
     assert (finding["evidence"], finding["fix"]) == (f"{said}; node 3 is down; {advice}", None)
     expire(cluster)
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
@@ -89,7 +89,7 @@ def test_doctor_says_how_long_a_lock_from_a_wrong_clock_lasts(cluster, raftctl, 
     cluster.rewrite_lock(expires_at="2999-01-01T00:00:00Z")
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
     assert "2 minutes" not in finding["evidence"]
-    assert "its lock was dated by a wrong clock, and lasts another" in finding["evidence"]
+    assert "its lock was written with a wrong clock" in finding["evidence"]
     raftctl(f"{finding['fix'].rpartition(': raftctl ')[2]} {YES}")
     assert is_rebuilt(cluster)
 
@@ -138,7 +138,7 @@ def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
 
 def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
-    assert raftctl(f"{REJOIN} -o json", code=5).error["hint"].endswith("then finish it: raftctl rejoin-node 3")
+    assert raftctl(f"{REJOIN} -o json", code=5).error["hint"].endswith("to expire, then: raftctl rejoin-node 3")
     raftctl(f"{REJOIN} --override no-lock")
     assert is_rebuilt(cluster)
 
@@ -179,7 +179,7 @@ def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer
     cluster.answers("/v1/node/wipe", problem(409, "refused"))
     assert dies(killer, REJOIN, "before trigger/allow-next-revert#2")
     expire(cluster)
-    assert "to start anew: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["hint"]
+    assert "to start again: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["hint"]
     assert (is_rebuilt(cluster), cluster.wipes) == (True, 0)
 
 

@@ -294,7 +294,7 @@ def test_all_is_refused_where_every_engine_is_stopped(cluster, raftctl, line):
         (lambda cluster: cluster.target(2).update(state="unreachable"), "target-reachable"),
     ],
 )
-def test_a_transfer_to_a_node_that_lags_is_refused_with_the_number(cluster, raftctl, prepare, rule):
+def test_a_transfer_to_a_node_that_lags_is_refused_with_the_number(cluster, raftctl, clock, prepare, rule):
     prepare(cluster)
     error = raftctl("transfer-leader --to 2 --yes -o json", code=5).error
     assert [rule] == error["rule_ids"]

@@ -64,18 +64,18 @@ class Drain(Runbook):
         status = observed.status(node)
         if self.params.undo:
             findings = [target_member(observed, node), no_lock(observed, node, lock_holder)]
-            steps = [f"let node {node} campaign again when there is no leader"]
-            what = f"undoing the drain of node {node} of cluster {observed.cluster}"
+            steps = [f"allow node {node} to become leader again"]
+            what = f"undo the drain of node {node} of cluster {observed.cluster}"
         else:
             findings = away_rules(observed, node, lock_holder)
             steps = [
-                f"switch off elections on node {node} (enable_elect), until it restarts or until drain --undo",
+                f"keep node {node} from starting elections (enable_elect), until a restart or drain --undo",
                 f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
                 if observed.leads(node)
-                else f"node {node} does not lead",
-                "the node still votes and follows; it may be stopped while the others have a quorum",
+                else f"node {node} is not the leader, so no transfer is needed",
+                f"node {node} still votes and replicates, and can be stopped while the others have a quorum",
             ]
-            what = f"draining node {node} of cluster {observed.cluster}"
+            what = f"drain node {node} of cluster {observed.cluster}"
         campaigned = status is None or status.runtime_config.enable_elect
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
         return Plan(
@@ -85,12 +85,12 @@ class Drain(Runbook):
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
         node = self._node
         if self.params.undo:
-            return [Step(name="campaign", title=f"Let node {node} campaign again", do=partial(undrain, node=node))]
+            return [Step(name="campaign", title=f"Allow node {node} to become leader", do=partial(undrain, node=node))]
         return [
             preflight(lambda _run, observed: away_rules(observed, node, None)),
             Step(
                 name="mute",
-                title=f"Keep node {node} from campaigning",
+                title=f"Keep node {node} from starting elections",
                 rules=self._may_go,
                 do=self._disable_elections,
                 undo=self._enable_elections_again,
@@ -110,7 +110,7 @@ class Drain(Runbook):
 
     def _disable_elections(self, run: Run) -> str:
         _set(run, self._node, campaigns=False)
-        return f"node {self._node} does not campaign"
+        return f"node {self._node} starts no elections"
 
     def _enable_elections_again(self, run: Run) -> None:
         if self.state.campaigned:
@@ -126,7 +126,7 @@ class Drain(Runbook):
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         node = data["node"]
         if data["undo"]:
-            return [f"Node {node} of cluster {data['cluster']} campaigns again."]
+            return [f"Node {node} of cluster {data['cluster']} can become leader again."]
         leader = f" Node {data['handed_to']} is the leader." if data["handed_to"] else ""
         return [
             f"Node {node} of cluster {data['cluster']} is drained, and will not become leader until it restarts.{leader}",
@@ -145,7 +145,7 @@ def drain(run: Run, node: int) -> HandOver:
 def undrain(run: Run, node: int) -> str:
     """Return when a node campaigns again."""
     _set(run, node, campaigns=True)
-    return f"node {node} campaigns again when there is no leader"
+    return f"node {node} can become leader again"
 
 
 def _set(run: Run, node: int, *, campaigns: bool) -> None:

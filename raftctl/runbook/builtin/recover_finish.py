@@ -2,8 +2,8 @@
 they hold the same.
 
 Every other node is empty, joins as a learner, catches up, and becomes a voter with all others in
-one joint change. No voter is ever removed. Nothing is undone after a failure: a learner changes no quorum, and the run
-continues where it ended.
+one joint change. No voter is ever removed. Nothing is rolled back after a failure: a learner does not
+change the quorum, and the run continues where it ended.
 Source: docs/disaster.md.
 """
 
@@ -78,16 +78,16 @@ class FinishRecovery(Runbook):
         others, voters = self.others, self._voters(observed)
         steps = []
         if new := [node for node in others if node not in observed.membership.members]:
-            steps.append(f"add {node_list(new, 'as a learner', 'as learners')}, which changes no quorum")
+            steps.append(f"add {node_list(new, 'as a learner', 'as learners')}, which does not change the quorum")
         if joining := [node for node in others if node not in observed.membership.voters]:
             steps += [
-                "wait until each has received all data",
-                f"make {node_list(joining, 'a voter', 'voters')} in one joint change; every present voter stays",
+                "wait until the new nodes have received all data",
+                f"make {node_list(joining, 'a voter', 'voters')} in one step, and keep every present voter",
             ]
         steps.append(f"compare the data of {node_list(others)} with the leader")
         return Plan(
             cluster=observed.cluster,
-            what=f"bringing cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
+            what=f"bring cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
             findings=[
                 *self._rules(session, observed),
                 one_leader(observed),
@@ -96,7 +96,7 @@ class FinishRecovery(Runbook):
             ],
             tier=Tier.MODERATE,
             node=self.params.first,
-            steps=steps if others else ["nothing to add: the cluster has one voter; name others with --add ID=RAFT,URL"],
+            steps=steps if others else ["the cluster keeps its one voter, unless you name more with --add ID=RAFT,URL"],
             state=GrowState(cluster=observed.cluster),
         )
 
@@ -105,15 +105,15 @@ class FinishRecovery(Runbook):
         return [
             Step(
                 name="preflight",
-                title="Check all rules again",
+                title="Repeat the checks",
                 rules=lambda run, observed: self._rules(run.session, observed),
                 do=self._preflight,
             ),
             Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
-            Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up, nodes=others),
+            Step(name="catch-up", title="Wait until the new nodes have received all data", do=self._catch_up, nodes=others),
             Step(
                 name="promote",
-                title="Make them voters in one joint change",
+                title="Make the new nodes voters",
                 rules=lambda _run, observed: [voters_have_quorum(observed, self._voters(observed))],
                 do=self._promote,
             ),
@@ -137,9 +137,13 @@ class FinishRecovery(Runbook):
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers))
-        remedy = Advice("stop it, then on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted))
+        remedy = Advice(
+            "stop that node, and type on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted)
+        )
         if self.params.first in strangers:  # it holds the data to go on with
-            remedy = Advice(f"keep the data of node {self.params.first}; is this the plan that was carried out there?")
+            remedy = Advice(
+                f"keep the data of node {self.params.first}, and check that this plan was the one carried out there"
+            )
         return [
             finding(
                 "all-prepared",
@@ -172,7 +176,7 @@ class FinishRecovery(Runbook):
         for node, named in sorted(self.params.members.items()):
             present = observed.membership.nodes.get(node, named)
             if present.raft != named.raft:
-                measured = printable(f"node {node} is a member at {present.raft} already, and {named.raft} is not used")
+                measured = printable(f"node {node} is already a member at {present.raft}, so {named.raft} is ignored")
                 yield Finding(
                     rule="addresses", verdict=Verdict.WARN, measured=measured, threshold="a free id for another node"
                 )
@@ -189,7 +193,7 @@ class FinishRecovery(Runbook):
 
     def _preflight(self, run: Run) -> str:
         run.session.pin_context(run.session.observe())
-        return "all rules hold"
+        return "all checks passed"
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -224,7 +228,7 @@ class FinishRecovery(Runbook):
 
     def _prove(self, run: Run) -> str:
         proofs = self.state.proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
-        return f"equal on {len(proofs) + 1} nodes"
+        return f"the data is equal on {len(proofs) + 1} nodes"
 
     def _others_than_leader(self, run: Run) -> list[int]:
         """Return the named nodes and the other voters that are up."""

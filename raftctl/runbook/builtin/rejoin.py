@@ -5,11 +5,13 @@ node to rejoin with less data; check that leader and term are unchanged; wipe; s
 node has caught up; prove that its data equals the leader's. The barrier is written after the stop,
 so everything that the node acknowledged is at or below it.
 
-Undo: before the wipe, the permission is revoked and the node started. After it, and until the node
-holds entries beyond the barrier, the node is stopped, gets its old data back, and is started. What
-it acknowledged in between is at or below the barrier, which enough other voters hold, and the
-leader ignores it. Later the run can only be finished. After a crash: see `runbook/steps/wipe.py`; every
-other step checks first, or is safe to repeat. A node that was started again before the wipe is
+Rollback: before the wipe, the permission is revoked and the node is started. After the wipe, and until
+the node holds entries beyond the barrier, the node is stopped, gets its old data back, and is started.
+What the node acknowledged in between is at or below the barrier, which enough other voters hold, and
+the leader ignores those acknowledgements. Later the run can only be finished.
+
+After a crash: `runbook/steps/wipe.py` explains the wipe. Every other step checks first, or is safe to
+repeat. A node that was started again before the wipe is
 stopped again, under all rules of the plan, and gets a new barrier.
 Source: docs/rejoin.md; spec/RejoinKept.tla.
 """
@@ -25,13 +27,14 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, Verdict
+from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import quorum_stays, rejoin_rules, wipe_rules
 from raftctl.cluster.models import BarrierReply, Expect, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts
@@ -43,6 +46,7 @@ from raftctl.runbook.steps.leadership import (
     ARM_TTL_S,
     allow_revert,
     barrier_without,
+    clean_up,
     disarm,
     hand_over,
     leader_without,
@@ -102,6 +106,7 @@ class Rejoin(Runbook):
         self.params: RejoinParams = params
         self.node = self._target = params.node
         self.command = with_driver(Command("rejoin-node", params.node), [params.driver])
+        self.rolled_back = f"node {params.node} has its old data"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """A run that has not stopped its node, or whose rebuilt node is damaged again, is not worth finishing."""
@@ -112,19 +117,11 @@ class Rejoin(Runbook):
     def why_needless(self, run: Run, observed: Observation) -> str:
         """Retired data that is newer than the run shows that another run has wiped the node."""
         node, state = self._target, self.state
-        if (
-            state.wipe_order is not None
-            or state.retired_before is None
-            or run.progress.undoing
-            or not self.still_holds(observed)
-        ):
+        if state.wipe_order or state.retired_before is None or run.progress.undoing or not self.still_holds(observed):
             return ""
         listing = run.session.engine.retired([node])[node]
-        return (
-            f"node {node} has been rebuilt"
-            if isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
-            else ""
-        )
+        is_rebuilt = isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
+        return f"node {node} has been rebuilt" if is_rebuilt else ""
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         if "stop" not in progress.begun:
@@ -138,12 +135,11 @@ class Rejoin(Runbook):
         findings = rejoin_rules(observed, node, lock_holder)
         transfers = any(item.verdict is Verdict.STEP for item in findings)
         left = tolerance_left(observed, node)
-        tolerance = f"{left} more may fail" if left > 0 else "no other voter may fail"
-        tolerance = "writes stop" if left < 0 else tolerance
+        tolerance = "writes stop" if left < 0 else f"the cluster {tolerates(left)}"
         first = [f"transfer leadership from node {node} to another voter"] if transfers else []
         no_return = "the wipe begins"
         if undoes_wipes(session, node, self.params.driver):
-            no_return = "the node holds entries beyond the barrier"
+            no_return = "the node has received new data"
         status = observed.status(node)
         return Plan(
             cluster=observed.cluster,
@@ -154,11 +150,11 @@ class Rejoin(Runbook):
             steps=[
                 *first,
                 f"stop the engine of node {node} ({self.params.driver}); until it is back, {tolerance}",
-                f"write a barrier that enough other voters hold, and permit node {node} to rejoin with less data, once",
-                f"set aside log, snapshots and state machine of node {node}; keep its vote and incarnation",
-                "start it, wait until it has caught up, and compare its data with the leader",
+                f"make sure that the other voters have every write, then allow node {node} to come back empty",
+                f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
+                "start the node, wait until it has caught up, and compare its data with the leader",
             ],
-            notes=[f"until {no_return}, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"],
+            notes=[rollback_note(no_return)],
             state=RejoinState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
@@ -190,13 +186,13 @@ class Rejoin(Runbook):
                 precheck=lambda run: self._check_identity(status_if_up(run.client, node)),
                 rules=self._rules_to_stop,
                 do=self._stop,
-                verify=self._is_silent,
+                verify=self._check_stopped,
                 undo=self._start_again,
                 why_gone=gone,
             ),
             Step(
                 name="protect",
-                title=f"Write a barrier, and permit node {node} to rejoin with less data",
+                title=f"Confirm the writes on the others, and let node {node} come back empty",
                 rules=self._rules_to_stop,
                 do=self._protect,
                 undo=self._revoke_permission,
@@ -217,14 +213,14 @@ class Rejoin(Runbook):
                 title=f"Start node {node}",
                 driver=driver,
                 do=self._start,
-                verify=self._is_up,
+                verify=self._check_started,
                 undo=self._stop_again,
                 undo_rules=self._rules_to_undo,
                 why_gone=gone,
             ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
-            Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
+            clean_up(node),
         ]
 
     def has_stopped_writes(self, run: Run) -> bool:
@@ -234,9 +230,9 @@ class Rejoin(Runbook):
         if run.progress.undoing:
             return super().attention_hint(run, way_back=way_back)
         return Advice(
-            f"node {self._target} recovers by itself while it runs",
+            f"node {self._target} catches up by itself while it is running",
             run.how_to_continue(self, way_back=way_back, when="once it answers"),
-            "what was done",
+            "to see what was done",
             Command("runs show", run.run_id),
         )
 
@@ -277,10 +273,8 @@ class Rejoin(Runbook):
     def _check_identity(self, status: NodeStatus | None) -> None:
         planned = self.state.incarnation
         if status is not None and status.incarnation != planned:
-            message = (
-                f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan was made for {planned[:8]}"
-            )
-            raise CtlError("refused", message, rule_ids=["identity"], hint="make a new plan: run the command again")
+            message = f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan is for {planned[:8]}"
+            raise CtlError("refused", message, rule_ids=["identity"], hint="run the command again to make a new plan")
 
     def _stop(self, run: Run) -> str:
         """Record the run of the engine that ends here: the wipe applies to it alone."""
@@ -295,9 +289,8 @@ class Rejoin(Runbook):
         self._driver(run).stop()
         return f"the engine of node {self._target} is stopped"
 
-    def _is_silent(self, run: Run) -> None:
-        status = status_if_up(run.client, self._target)
-        if status is not None and not status.stopped:
+    def _check_stopped(self, run: Run) -> None:
+        if is_up(run.client, self._target):
             raise CtlError("not_observed", f"the engine of node {self._target} is running, although it was stopped")
 
     def _start_again(self, run: Run) -> None:
@@ -312,14 +305,13 @@ class Rejoin(Runbook):
         """The old log replaced the present one, so the leader must resume replication before the
         permission is revoked.
         """
-        again = run.poll(FOLLOW_S)
-        while True:
+
+        def follows() -> object:
             observed = run.client.observe()
             replication = observed.replication(self._target)
-            if observed.has_caught_up(self._target, math.inf) and (replication is None or index_of(replication.matching)):
-                return
-            if not again():
-                raise CtlError("not_observed", f"node {self._target} runs with its old data, but no leader replicates to it")
+            return observed.has_caught_up(self._target, math.inf) and (replication is None or index_of(replication.matching))
+
+        run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
 
     def _protect(self, run: Run) -> str:
         """Barrier and permission must come from one leader in one term; both are repeated if the
@@ -330,14 +322,14 @@ class Rejoin(Runbook):
             observed = run.client.observe()
             status = observed.status(self._target)
             if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
-                run.note(f"node {self._target} was started; it is stopped again before the barrier")
+                run.note(f"node {self._target} was started meanwhile; stopping it again")
                 self._stop(run)
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
             self.state.leader, self.state.term, self.state.barrier = leader.node_id, leader.term, barrier
-            return f"the barrier, {barrier.log_id}, is on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
+            return f"{node_list(barrier.acked_by, 'has', 'have')} every write up to the barrier, {barrier.log_id}"
 
         return retry_on_leader_change(run, attempt)
 
@@ -368,9 +360,9 @@ class Rejoin(Runbook):
         """Repeat barrier and permission unless leader and term are unchanged, and the node has not run."""
         again = run.poll(leader_wait_s(run), every_s=0.2)
         while why := self._why_unprotected(run):
-            run.note(f"{why}; barrier and permission are repeated")
+            run.note(f"{why}; repeating the previous step")
             if not again():
-                raise CtlError("refused", f"{why} again and again; nothing was wiped", rule_ids=["one-leader"])
+                raise CtlError("refused", f"{why} again and again, so nothing was wiped", rule_ids=["one-leader"])
             self._protect(run)
             run.save()
 
@@ -383,7 +375,9 @@ class Rejoin(Runbook):
         if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
             return "the leader changed"
         replication = observed.replication(self._target)
-        return "" if replication is not None and replication.revert_armed else "the permission ended"
+        return (
+            "" if replication is not None and replication.revert_armed else "the permission to come back empty has expired"
+        )
 
     def _restore(self, run: Run) -> None:
         may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
@@ -395,9 +389,9 @@ class Rejoin(Runbook):
         self.state.ran_wiped = True
         run.save()
         self._driver(run).start()
-        return f"it neither campaigns nor serves reads until its log holds {self._barrier}"
+        return f"the node starts no election and serves no read until it has {self._barrier}"
 
-    def _is_up(self, run: Run) -> None:
+    def _check_started(self, run: Run) -> None:
         if run.client.status(self._target).stopped:
             raise CtlError("not_observed", f"the engine of node {self._target} is stopped, although it was started")
         wipe.check_seen(run, self.state, self._target)
@@ -409,16 +403,13 @@ class Rejoin(Runbook):
     def _catch_up(self, run: Run) -> str:
         state = self.state
         state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params.timeout_s)
-        state.recovered = f"node {self._target} has recovered: its log extends beyond the barrier, {self._barrier}"
+        state.recovered = f"node {self._target} has already received new data (beyond {self._barrier})"
         return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
 
     def _prove(self, run: Run) -> str:
         wipe.check_seen(run, self.state, self._target)  # an earlier version may have begun the run
         self.state.proof = prove_equal(run, self._target)
         return str(self.state.proof)
-
-    def _disarm_if_unused(self, run: Run) -> str:
-        return "it was not used, and is revoked" if disarm(run, self._target) else "it was used or has expired"
 
     def why_no_undo(self, run: Run) -> str | None:
         """After the wipe an undo is possible until the node holds entries beyond the barrier."""
@@ -436,6 +427,11 @@ class Rejoin(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [*proof_lines(data), *_barrier_lines(data)]
+
+
+def rollback_note(until: str) -> Advice:
+    """Return the note of a plan that says up to which moment the run can be rolled back."""
+    return Advice(f"a failure or Ctrl-C rolls everything back until {until}", "after that, the run can only be resumed")
 
 
 def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | None:
@@ -477,5 +473,5 @@ def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
     where = data["retired_to"] or "in its data directory (the name was lost with a reply)"
     return [
         f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}",
-        f"  old data:  {where} (kept on the node; remove it when you no longer need it)",
+        f"  old data:  {where} (kept on the node until you remove it)",
     ]

@@ -3,11 +3,11 @@
 For Raft a blank node is a new server with the id and addresses of the old one. With permission, the
 leader adds it as a learner, and once it has caught up, replaces the old incarnation with the new
 one in one joint change. This runbook grants the permission, again if the leader changes before it
-is used, waits, and compares the data. Undo: the permission is revoked, until the new incarnation is
+is used, waits, and compares the data. Rollback: the permission is revoked, until the new incarnation is
 in the configuration. From then on every leader finishes the change.
 
-An older copy of the directory may lack votes, so it is as good as lost. The node sets it aside first,
-and starts empty. That is not undone: the copy can never be used again, and is kept.
+An older copy of the directory may lack votes, so it counts as lost. The node moves the copy aside first,
+and starts empty. That is not rolled back: the copy can never be used again, and is kept.
 Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
@@ -24,6 +24,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder
+from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.recovery_advice import must_retire
 from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
@@ -32,7 +33,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, with_own_driver
+from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, rollback_note, with_own_driver
 from raftctl.runbook.drivers.interface import Driver, status_if_up
 from raftctl.runbook.drivers.selection import driver_of, with_driver
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
@@ -40,7 +41,7 @@ from raftctl.runbook.state import Facts, State, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
-from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
+from raftctl.runbook.steps.leadership import ARM_TTL_S, clean_up, disarm, leader_without
 from raftctl.runbook.steps.node_outage import why_gone
 from raftctl.session import Session
 from raftctl.text import human_seconds, printable
@@ -92,24 +93,19 @@ class RejoinBlank(Runbook):
         return None if is_other else with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
-        is_admitted = state_of(progress.facts, BlankState).incarnation in observed.membership.incarnations.get(
-            self._target, ()
-        )
-        return {"blank-target", "config-settled"} if is_admitted else ()
+        admitted = observed.membership.incarnations.get(self._target, ())
+        return {"blank-target", "config-settled"} if state_of(progress.facts, BlankState).incarnation in admitted else ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         status = observed.status(node)
         starts = status is None and self.params.driver != "http"
-        left = tolerance_left(observed, node)
-        tolerance = f"{left} more may fail" if left > 0 else "no other voter may fail"
+        tolerance = tolerates(tolerance_left(observed, node))
         first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
         retires = starts or (status is not None and must_retire(observed, status))
         if retires:
-            which = (
-                "if its data directory is an older copy, set that" if starts else "set the older copy of its data directory"
-            )
-            first.append(f"{which} aside as retired data, and let it start empty; this is not undone")
+            which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
+            first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
         return Plan(
             cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
@@ -118,13 +114,11 @@ class RejoinBlank(Runbook):
             node=node,
             steps=[
                 *first,
-                f"permit the leader to admit the blank node {node}; until it votes again, {tolerance}",
-                "the leader adds it as a learner, sends it all data, and replaces the old incarnation in one joint change",
-                "wait for that, and compare its data with the leader",
+                f"allow the leader to admit the empty node {node}; until the node votes again, the cluster {tolerance}",
+                "the leader adds the node as a learner, sends it all data, and then makes it a voter again",
+                "wait until the node votes, and compare its data with the leader",
             ],
-            notes=[
-                "until the node is admitted, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"
-            ],
+            notes=[rollback_note("the node is admitted")],
             state=BlankState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
@@ -146,18 +140,21 @@ class RejoinBlank(Runbook):
             undo_rules=lambda _run, observed: [quorum_stays(observed, node)],
             why_gone=partial(why_gone, node),
         )
-        retire = Step(
-            name="retire", title=f"Set an older copy of the data of node {node} aside", rules=self._rules, do=self._retire
-        )
+        retire = Step(name="retire", title=f"Move outdated data of node {node} aside", rules=self._rules, do=self._retire)
         return [
             *([first] if self.state.starts else []),
             *([retire] if self.state.retires else []),
-            Step(name="preflight", title="Check all rules again", rules=self._rules, do=self._preflight),
-            Step(name="allow", title=f"Permit the leader to admit node {node}", do=self._allow, undo=self._take_back),
-            Step(name="admit", title="Wait until it is a learner", do=self._admit),
-            Step(name="replace", title="Wait until it has caught up and votes again", do=self._replace),
+            Step(name="preflight", title="Repeat the checks", rules=self._rules, do=self._preflight),
+            Step(
+                name="allow",
+                title=f"Allow the leader to admit node {node}",
+                do=self._allow,
+                undo=partial(disarm, target=node),
+            ),
+            Step(name="admit", title=f"Wait until node {node} is a learner", do=self._admit),
+            Step(name="replace", title=f"Wait until node {node} has caught up and votes again", do=self._replace),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
-            Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
+            clean_up(node),
         ]
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
@@ -165,9 +162,9 @@ class RejoinBlank(Runbook):
             return super().attention_hint(run, way_back=way_back)
         return Advice(
             f"once node {self._target} is admitted, the leader continues by itself",
-            "to wait for it",
+            "to wait until it is done",
             Command("runs resume", run.run_id),
-            "what was done",
+            "to see what was done",
             Command("runs show", run.run_id),
         )
 
@@ -182,9 +179,8 @@ class RejoinBlank(Runbook):
         done, state = run.progress.done, self.state
         starts, retires = state.starts and "start" not in done, state.retires and "retire" not in done
         found = blank_rules(observed, self._target, None, starts=starts, retires=retires)
-        return [
-            one for one in found if not (retires and one.rule == "no-lock")
-        ]  # the copy may be of a node that was recovering
+        # The older copy may be that of a node that was recovering, which `no-lock` takes for another run.
+        return [one for one in found if not (retires and one.rule == "no-lock")]
 
     def _retire(self, run: Run) -> str:
         node = self._target
@@ -198,20 +194,16 @@ class RejoinBlank(Runbook):
                 return
             run.guard()
             try:
-                run.note(
-                    printable(
-                        run.session.engine.retire(node, cluster=self.state.cluster, incarnation=status.incarnation).detail
-                    )
-                )
+                reply = run.session.engine.retire(node, cluster=self.state.cluster, incarnation=status.incarnation)
             except CtlError as error:
                 if error.status != HTTPStatus.NOT_FOUND:
                     raise
-                hint = Advice(
-                    f"stop node {node}, move its data directory away, start it with an empty one", "then", self.command
-                )
+                by_hand = f"stop node {node}, move its data directory away, start it with an empty one"
+                message = f"node {node} runs a version that cannot move its own data aside"
                 raise CtlError(
-                    "refused", f"node {node} is too old to retire its directory itself", hint=hint, rule_ids=["blank-target"]
+                    "refused", message, hint=Advice(by_hand, "then", self.command), rule_ids=["blank-target"]
                 ) from error
+            run.note(printable(reply.detail))
 
         reach(run, is_empty, retire, f"the data directory of node {node} is not empty", told_by=(node,))
         return f"node {node} runs with an empty data directory"
@@ -219,7 +211,7 @@ class RejoinBlank(Runbook):
     def _preflight(self, run: Run) -> str:
         """Only the incarnation seen here will be admitted."""
         self.state.incarnation = retry_on_leader_change(run, lambda: run.client.status(self._target)).incarnation
-        return f"all rules hold; the new incarnation is {self.state.incarnation[:8]}"
+        return f"all checks passed, and the new incarnation is {self.state.incarnation[:8]}"
 
     # -- the permission ----------------------------------------------------------------------------
 
@@ -227,17 +219,14 @@ class RejoinBlank(Runbook):
         def attempt() -> str:
             observed = run.client.observe()
             if self._is_admitted(observed):
-                return "the leader has already admitted it"
+                return f"the leader has already admitted node {self._target}"
             self._check_incarnation(run)
             leader = leader_without(observed, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-            return f"node {leader.node_id}, leader of term {leader.term}, may admit it once"
+            return f"node {leader.node_id}, leader of term {leader.term}, may admit node {self._target} once"
 
         return retry_on_leader_change(run, attempt)
-
-    def _take_back(self, run: Run) -> None:
-        disarm(run, self._target)
 
     def _admit(self, run: Run) -> str:
         """The permission ends with the leader, so a new leader is granted another one."""
@@ -246,12 +235,12 @@ class RejoinBlank(Runbook):
             replication = observed.replication(self._target)
             if replication is not None and not replication.revert_armed:
                 self.state.allowed_again += 1
-                run.note(f"the leader of term {observed.term} has no permission; it is granted again")
+                run.note(f"the new leader (term {observed.term}) may not admit node {self._target} yet; allowing it")
                 self._allow(run)
             if not again():
                 self._check_incarnation(run)
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
-        return f"the configuration contains the new incarnation of node {self._target}"
+        return f"node {self._target} is a member with its new incarnation"
 
     def _is_admitted(self, observed: Observation) -> bool:
         return self.state.incarnation in observed.membership.incarnations.get(self._target, ())
@@ -268,7 +257,7 @@ class RejoinBlank(Runbook):
                 f"node {self._target} now has incarnation {status.incarnation[:8]}, "
                 f"but the run was started for {self.state.incarnation[:8]}"
             )
-            raise CtlError("refused", message, rule_ids=["blank-target"], hint="make a new plan: run the command again")
+            raise CtlError("refused", message, rule_ids=["blank-target"], hint="run the command again to make a new plan")
 
     # -- catch-up ----------------------------------------------------------------------------------
 
@@ -283,10 +272,8 @@ class RejoinBlank(Runbook):
                 is_still = watch.still_s > STALL_S
                 if is_still or not again():
                     why = "no progress" if is_still else "timeout"
-                    raise CtlError(
-                        "needs_attention",
-                        f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})",
-                    )
+                    message = f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})"
+                    raise CtlError("needs_attention", message)
             bar.finish()
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
@@ -309,15 +296,12 @@ class RejoinBlank(Runbook):
         self.state.proof = prove_equal(run, self._target)
         return str(self.state.proof)
 
-    def _disarm_if_unused(self, run: Run) -> str:
-        return "it is revoked" if disarm(run, self._target) else "it was used"
-
     def why_no_undo(self, run: Run) -> str | None:
         if not self.state.incarnation:
             return None
         observed = run.client.observe()
         if self._is_admitted(observed) and not why_gone(self._target, observed, incarnation=self.state.incarnation):
-            return f"the configuration contains the new incarnation of node {self._target}, and every leader finishes the change"
+            return f"node {self._target} is already admitted, and any leader will finish the change"
         return None
 
     # -- the receipt -------------------------------------------------------------------------------

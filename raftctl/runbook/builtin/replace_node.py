@@ -2,7 +2,7 @@
 
 The new node catches up as a learner first, so the failure tolerance does not drop; the old one may
 be dead. One joint change adds the new voter and removes the old one, so the number of voters stays
-the same. Undo: until the change of voters is committed, the new node is removed again. Afterwards,
+the same. Rollback: until the change of voters is committed, the new node is removed again. Afterwards,
 reversing it is another run.
 Source: dissertation 4.2 to 4.4; etcd operations guide (replace a failed member: remove, then add;
 here the other way round).
@@ -35,6 +35,7 @@ from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
+from raftctl.runbook.builtin.rejoin import rollback_note
 from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
@@ -91,21 +92,19 @@ class ReplaceNode(Runbook):
         size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
         return Plan(
             cluster=observed.cluster,
-            what=f"replacing node {old} of cluster {observed.cluster} with node {new}",
+            what=f"replace node {old} of cluster {observed.cluster} with node {new}",
             findings=self._rules(observed, lock_holder),
             tier=Tier.SEVERE,
             node=old,
             steps=[
-                f"add node {new} ({address.raft}, {address.management}) as a learner, which changes no quorum",
+                f"add node {new} ({address.raft}, {address.management}) as a learner, which does not change the quorum",
                 f"wait until it has caught up ({human_bytes(size)} of data)",
                 *([f"transfer leadership from node {old} to another voter"] if observed.leads(old) else []),
-                f"change the voters from {listed(voters)} to {listed(after)} in one joint change; this removes node {old}",
+                f"change the voters from {listed(voters)} to {listed(after)} in one step, which removes node {old}",
                 f"compare the data of node {new} with the leader",
                 f"afterwards stop the process of node {old}, and keep its data directory until you are sure that you do not need it",
             ],
-            notes=[
-                "until the joint change is committed, a failure or Ctrl-C removes the new node again; afterwards there is no undo"
-            ],
+            notes=[rollback_note("the voters have changed")],
             state=ReplaceState(cluster=observed.cluster, was_learner=new in observed.membership.learners),
         )
 
@@ -115,11 +114,7 @@ class ReplaceNode(Runbook):
             preflight(lambda _run, observed: self._rules(observed, None)),
             Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
             Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up, nodes=[new]),
-            Step(
-                name="hand-over",
-                title=f"Transfer leadership away from node {old}",
-                do=lambda run: hand_over(run, old).summary,
-            ),
+            Step(name="hand-over", title=f"Move leadership off node {old}", do=lambda run: hand_over(run, old).summary),
             Step(
                 name="replace",
                 title=f"Replace node {old} with node {new} in one joint change",
@@ -150,10 +145,7 @@ class ReplaceNode(Runbook):
                 "new-node", is_new and same, f"node {new}: {measured}", "not a member yet, or a learner at this address"
             ),
             finding(
-                "new-address",
-                not taken,
-                node_list(taken, "uses it", "use it") if taken else "unused",
-                "an unused address",
+                "new-address", not taken, node_list(taken, "uses it", "use it") if taken else "unused", "an unused address"
             ),
             one_leader(observed),
             config_settled(observed, old),
@@ -190,7 +182,7 @@ class ReplaceNode(Runbook):
         begun = time.monotonic()
         why_not = wait_for_learner(run, new, self.params.timeout_s)
         if why_not:
-            hint = f"is its process running with an empty data directory, and reachable at {self.params.address.raft}?"
+            hint = f"check that node {new} runs with an empty data directory, and is reachable at {self.params.address.raft}"
             raise CtlError("not_observed", why_not, hint=hint)
         seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
         return f"node {new} has caught up in {human_seconds(seconds)}"
@@ -220,7 +212,7 @@ class ReplaceNode(Runbook):
                 wanted = sorted({*observed.membership.voters, new} - {old})
                 run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        reach(run, is_replaced, replace, f"node {old} is not replaced")
+        reach(run, is_replaced, replace, f"node {old} has not been replaced")
         return f"node {new} votes instead of node {old}"
 
     def _prove(self, run: Run) -> str:
@@ -233,7 +225,7 @@ class ReplaceNode(Runbook):
 
     def why_no_undo(self, run: Run) -> str | None:
         if self.params.new in run.client.observe().membership.voters:
-            return f"node {self.params.new} is a voter: the change of voters is in progress or done"
+            return f"node {self.params.new} is already a voter"
         return None
 
     # -- the receipt -------------------------------------------------------------------------------

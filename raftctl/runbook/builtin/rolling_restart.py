@@ -3,7 +3,7 @@
 Followers come first, the leader last, after a transfer of leadership. The next node follows once
 the last one is back and the cluster is healthy. The driver `http` restarts the engine inside the
 process, which reads node.toml again; the others restart the process, which an upgrade needs.
-Undo: a stopped node is started.
+Rollback: a stopped node is started.
 After a crash: the engine run of a node is recorded before the stop. A node with another engine run
 was restarted.
 Source: etcd operations guide (one member at a time, the leader last).
@@ -27,14 +27,14 @@ from raftctl.cluster.models import EngineRun
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.drivers.interface import Driver, status_if_up
+from raftctl.runbook.drivers.interface import Driver, is_up, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy, why_gone
 from raftctl.session import Session
-from raftctl.text import are, node_list
+from raftctl.text import are, counted, node_list
 
 NO_NODE: Final = 0
 """For rules that exclude one node, if there is none to exclude."""
@@ -97,7 +97,7 @@ class RollingRestart(Runbook):
         steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
         return Plan(
             cluster=observed.cluster,
-            what=f"restarting {node_list(order)} of cluster {observed.cluster}",
+            what=f"restart {node_list(order)} of cluster {observed.cluster}",
             findings=self._rules(observed, lock_holder),
             steps=steps,
             notes=[
@@ -120,7 +120,7 @@ class RollingRestart(Runbook):
             driver=driver,
             stops=True,
             precheck=partial(self._wait_until_safe_to_stop, node=node),
-            try_tools=partial(self._try_tools, node=node),
+            try_tools=lambda run: self._driver(run, node).check(),
             rules=lambda _run, observed: [self.state.quorum_stays(observed, node)],
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),
@@ -134,18 +134,13 @@ class RollingRestart(Runbook):
         voters = observed.membership.voters
         going = restart_order(observed, self.params.only)
         findings = [
-            finding(
-                "target-member",
-                not unknown and bool(going),
-                are("member", members),
-                "all nodes are members",
-            ),
+            finding("target-member", not unknown and bool(going), are("member", members), "all nodes are members"),
             one_leader(observed),
             config_settled(observed, None),
             finding(
                 "settings-valid",
                 not (refused := _with_alarm(observed, going, "settings_invalid")),
-                "; ".join(refused) or "no node reports a node.toml that it would refuse",
+                "; ".join(refused) or "no node reports an invalid node.toml",
                 "every node can start with its node.toml",
                 hint=Advice("correct the file", "to check it", EngineCommand("check-config", config=FILE)),
             ),
@@ -154,10 +149,8 @@ class RollingRestart(Runbook):
             no_lock(observed, NO_NODE, lock_holder),
         ]
         if len(voters) < 3 and set(going) & set(voters):
-            measured = f"{len(voters)} voter{'s' if len(voters) != 1 else ''}: writes stop while a node is away"
-            findings.append(
-                finding("writes-go-on", False, measured, "at least 3 voters", overridable=True),
-            )
+            measured = f"{counted(len(voters), 'voter')}: writes stop while a node is down"
+            findings.append(finding("writes-go-on", False, measured, "at least 3 voters", overridable=True))
         return findings
 
     # -- one node ----------------------------------------------------------------------------------
@@ -166,14 +159,10 @@ class RollingRestart(Runbook):
         name = self.params.drivers.get(node, "http")
         return driver_of(run, node, name, self.state.cluster, self.params.timeout_s)
 
-    def _try_tools(self, run: Run, *, node: int) -> None:
-        self._driver(run, node).check()
-
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         """Wait until the cluster is healthy, as the last node has only just returned."""
-        if node in self.state.engine_runs:
-            return  # its restart had already started
-        wait_until_healthy(run, self.params.timeout_s)
+        if node not in self.state.engine_runs:  # otherwise its restart has already started
+            wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
         before = self.state.engine_runs.get(node)
@@ -194,15 +183,13 @@ class RollingRestart(Runbook):
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
         if left := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
-            hint = "correct node.toml, or restart the process: --driver command, local or manual"
-            raise CtlError("not_observed", f"the engine was restarted with its earlier settings: {left[0]}", hint=hint)
-        return f"node {node} follows again; {_what_restarted(before, status.engine_run)}"
+            hint = "correct node.toml, or restart the process with --driver command, local or manual"
+            raise CtlError("not_observed", f"the engine was restarted with its old settings: {left[0]}", hint=hint)
+        part = "engine" if status.engine_run.boot_count == before.boot_count else "process"
+        return f"the {part} of node {node} was restarted, and has caught up"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
-        if node not in self.state.engine_runs:
-            return
-        status = status_if_up(run.client, node)
-        if status is None or status.stopped:
+        if node in self.state.engine_runs and not is_up(run.client, node):
             self._driver(run, node).start()
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
@@ -213,10 +200,10 @@ class RollingRestart(Runbook):
         return {"order": order, "restarted": [node for node in order if f"restart-{node}" in run.progress.done]}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]
+        parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members have caught up."]
         inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
         if inside:
-            parts.append(f"  reloaded:  node.toml of {node_list(inside)}; the processes and their version are the same")
+            parts.append(f"  reloaded:  node.toml of {node_list(inside)} (the processes were not restarted)")
         return parts
 
 
@@ -253,7 +240,7 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
 
 def _sentence(node: int, driver: str, observed: Observation) -> str:
     first = "transfer leadership, then " if observed.leads(node) else ""
-    return f"{first}restart node {node} ({driver}), and wait until it follows again"
+    return f"{first}restart node {node} ({driver}), and wait until it has caught up"
 
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
@@ -262,20 +249,14 @@ def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]
     new = [node for node in inside if node not in old]
     parts = []
     if new:
-        parts.append(f"the driver http restarts the engine of {node_list(new)} inside the process; it reads node.toml again")
+        parts.append(f"the driver http restarts only the engine of {node_list(new)}, which reads node.toml again")
     if old:
         parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
     if inside:
-        parts.append("a new version needs a new process: --driver command, local or manual")
+        parts.append("to upgrade, restart the process with --driver command, local or manual")
     return parts
 
 
 def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:
     found = [(node, alarm) for node in nodes if (status := observed.status(node)) is not None for alarm in status.alarms]
     return [f"node {node}: {alarm.detail}" for node, alarm in found if alarm.code in codes]
-
-
-def _what_restarted(before: EngineRun, now: EngineRun) -> str:
-    if now.boot_count != before.boot_count:
-        return "its process was restarted"
-    return "its engine was restarted"

@@ -29,7 +29,7 @@ from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, wait_for
 from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.runbook.shell_values import check_harmless, fill
 from raftctl.text import human_seconds, printable
@@ -215,7 +215,7 @@ class CommandDriver:
 
     def stop(self) -> None:
         self._run("stop")
-        self._until(is_down(self._client, self._node), "stopped")
+        self._until(runs=False)
 
     def wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else ""
@@ -229,7 +229,7 @@ class CommandDriver:
 
     def start(self) -> None:
         self._run("start")
-        self._until(is_up(self._client, self._node), "started")
+        self._until(runs=True)
 
     def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
         """Run one command; return its output.
@@ -241,14 +241,11 @@ class CommandDriver:
         values = {"node": self._node, "cluster": self._cluster} | dict(more or {})
         return run_words(verb_words(self._entry, self._node, verb, values), where, self._limit_s, self._poll, self._report)
 
-    def _until(self, seen: Callable[[], bool], what: str) -> None:
-        again = self._poll(SEEN_S)
-        while not seen():
-            if not again():
-                raise CtlError(
-                    "not_observed",
-                    f"the command succeeded, but node {self._node} is not {what} after {human_seconds(SEEN_S)}",
-                )
+    def _until(self, *, runs: bool) -> None:
+        otherwise = f"node {self._node} has not {'started' if runs else 'stopped'} after {human_seconds(SEEN_S)}"
+        wait_for(
+            lambda: is_up(self._client, self._node) == runs, self._poll(SEEN_S), f"the command succeeded, but {otherwise}"
+        )
 
 
 class _Lines:
@@ -306,25 +303,3 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 def _tail(output: str) -> str:
     lines = output.strip().splitlines()[-_TAIL_LINES:]
     return f": {' | '.join(map(printable, lines))}" if lines else ""
-
-
-def is_down(client: ClusterClient, node: int) -> Callable[[], bool]:
-    """Return a check for a stopped engine: the process does not answer, or reports that the engine
-    is stopped.
-    """
-
-    def seen() -> bool:
-        status = status_if_up(client, node)
-        return status is None or status.stopped
-
-    return seen
-
-
-def is_up(client: ClusterClient, node: int) -> Callable[[], bool]:
-    """Return a check for a running engine."""
-
-    def seen() -> bool:
-        status = status_if_up(client, node)
-        return status is not None and not status.stopped
-
-    return seen

@@ -12,7 +12,7 @@ from raftctl.client.interface import EngineClient
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox
-from raftctl.runbook.drivers.interface import START_STOP_S, Poll, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import START_STOP_S, Poll, WipeOrder, is_up, wait_for
 
 T = TypeVar("T")
 
@@ -72,17 +72,15 @@ class HttpDriver:
 
     def _until(self, act: Callable[[], object], seen: Callable[[NodeStatus], bool], verb: str) -> None:
         """Send the request until it is answered, then wait for the effect. If the request cannot
-        reach the node or is not allowed, the effect may be there all the same.
+        reach the node or is not allowed, the effect may have happened anyway.
         """
         try:
             self._answered(act)
         except CtlError as error:
             if error.code not in {"other_node", "forbidden"} or not self._is(seen):
                 raise
-        again = self._poll(self._retry_s)
-        while not self._is(seen):
-            if not again():
-                raise CtlError("not_observed", f"the engine did not {verb} within {self._retry_s:g} s")
+        otherwise = f"the engine of node {self._node} did not {verb} within {self._retry_s:g} s"
+        wait_for(lambda: self._is(seen), self._poll(self._retry_s), otherwise)
 
     def _is(self, seen: Callable[[NodeStatus], bool]) -> bool:
         try:
@@ -111,11 +109,9 @@ class HttpDriver:
                     is_lost = is_lost or error.outcome_unknown
                     if again():
                         continue
-                    if not is_lost:
-                        raise
                 if not is_lost:
                     raise
-                message = f"the reply of node {self._node} to a request was lost; now: {error.message}"
+                message = f"a reply of node {self._node} was lost, and repeating the request failed: {error.message}"
                 raise CtlError("reply_lost", message, hint=error.hint) from error
 
 
@@ -149,7 +145,7 @@ class LocalDriver:
     def start(self) -> None:
         self._sandbox.start(self._node)
         again = self._poll(START_STOP_S)
-        while (status := status_if_up(self._client, self._node)) is None or status.stopped:
+        while not is_up(self._client, self._node):
             if not again():
                 self._sandbox.check_alive([self._node])
                 raise CtlError("not_observed", f"the process of node {self._node} was started, but does not answer")

@@ -9,14 +9,13 @@ Source: docs/runbooks.md.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Final
 
 from raftctl.advice import NAME, Advice, EngineCommand, Hint, Placeholder
 from raftctl.client.interface import ClusterClient
-from raftctl.errors import CtlError
-from raftctl.runbook.drivers.command import is_down, is_up
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, status_if_up, wait_for
 from raftctl.text import human_seconds
 
 _NODE_TOML: Final = Placeholder("NODE.toml")
@@ -44,6 +43,7 @@ class ManualDriver:
         guarded_poll: Poll | None = None,
     ) -> None:
         self._client = client
+        self._is_up = partial(is_up, client, node)
         self._node = node
         self._poll = poll
         self._guarded_poll = guarded_poll or poll
@@ -51,18 +51,17 @@ class ManualDriver:
         self._limit_s = limit_s
 
     def check(self) -> None:
-        """A person has tools of their own."""
+        """Check nothing: the operator uses their own tools."""
 
     def stop(self) -> None:
-        down = is_down(self._client, self._node)
         polls = 0
 
         def seen() -> bool:
             nonlocal polls
-            polls = polls + 1 if down() else 0
+            polls = 0 if self._is_up() else polls + 1
             return polls >= POLLS_UNTIL_DOWN
 
-        self._ask(f"stop the process of node {self._node}", seen, is_so=down())
+        self._ask(f"stop the process of node {self._node}", seen, is_so=not self._is_up())
 
     def wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else None
@@ -91,21 +90,12 @@ class ManualDriver:
         self._ask(f"restore the data of node {self._node} ({retired}), then start it", seen, command)
 
     def start(self) -> None:
-        up = is_up(self._client, self._node)
-        self._ask(f"start the process of node {self._node}", up, is_so=up(), is_harmless=True)
+        self._ask(f"start the process of node {self._node}", self._is_up, is_so=self._is_up(), is_harmless=True)
 
     def _ask(
-        self,
-        what: str,
-        seen: Callable[[], bool],
-        command: EngineCommand | None = None,
-        *,
-        is_so: bool = False,
-        is_harmless: bool = False,
+        self, what: str, seen: Callable[[], bool], command: Hint = "", *, is_so: bool = False, is_harmless: bool = False
     ) -> None:
         if not is_so:
             self._report(Advice(f"please {what}", command, f"waiting for at most {human_seconds(self._limit_s)}"))
         again = (self._poll if is_harmless else self._guarded_poll)(self._limit_s)
-        while not seen():
-            if not again():
-                raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {what}")
+        wait_for(seen, again, f"this was not done within {human_seconds(self._limit_s)}: {what}")

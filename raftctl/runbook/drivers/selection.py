@@ -38,7 +38,7 @@ def check_commands_are_ours() -> None:
         return  # no file, no commands
     if found.st_uid not in {0, os.geteuid()}:
         raise CtlError(
-            "config", f"{path} belongs to another user, so its commands are not run", hint="use a copy of your own"
+            "config", f"{path} belongs to another user, so its commands are not run", hint="use your own copy of the file"
         )
     others_write = found.st_mode & 0o002 or (found.st_mode & 0o020 and not _is_private_group(found.st_gid))
     if others_write:
@@ -88,11 +88,7 @@ def check_driver(session: Session, node: int, name: str, *, wipes: bool = False)
     Raises:
         CtlError: `usage`, there is no such driver; config, its settings are missing or wrong.
     """
-    if name not in DRIVERS:
-        raise usage(f"there is no driver {name!r}", f"known drivers: {', '.join(DRIVERS)}")
-    if name == "command":
-        check_commands_are_ours()
-        warn_of_templates(session.output, session.settings.node(node), node)
+    if driver_name(session, node, name) == "command":
         for where, program in check_templates(session.settings.node(node), node, wipes=wipes).items():
             check_program(program, where)
     elif name == "local":

@@ -98,9 +98,8 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
 
 
 def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
-    """Return when a learner has caught up: nothing, or why it did not in time."""
-    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
-    watch = Watch()
+    """Wait until a learner has caught up. Return an empty string, or why the learner did not catch up in time."""
+    again, watch = run.poll(timeout_s, every_s=_POLL_EVERY_S), Watch()
     with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
@@ -131,11 +130,8 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
             "needs_attention", f"node {target} failed: {status.fatal}", hint="check its log, fix the cause, and restart it"
         )
     if status is not None and status.incarnation != incarnation:
-        raise CtlError(
-            "needs_attention",
-            f"node {target} returned with another incarnation, so its vote is lost",
-            hint=Advice("for the fix", Command("doctor")),
-        )
+        message = f"node {target} came back with another data directory, so its vote is lost"
+        raise CtlError("needs_attention", message, hint=Advice("to find the fix", Command("doctor")))
 
 
 def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> None:
@@ -144,7 +140,7 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> 
     if status is None or status.recovering is None:
         return
     watch.rearmed += 1
-    run.note(f"the leader of term {observed.term} fenced the node; the permission is granted again")
+    run.note(f"the new leader (term {observed.term}) has fenced node {target}; allowing the node back again")
     allow_revert(run, target)
 
 
@@ -153,11 +149,7 @@ def progress_text(observed: Observation, target: int) -> str:
     status, replication = observed.status(target), observed.replication(target)
     text = replication.condition if replication is not None else "no leader reports on it"
     if status is None:
-        return (
-            f"it does not answer; according to the leader: {text}"
-            if replication is not None
-            else f"it does not answer; {text}"
-        )
+        return f"it does not answer; {'according to the leader: ' * (replication is not None)}{text}"
     if status.stopped:
         return f"its engine is stopped; {text}"
     return f"{text}; it is recovering up to {status.recovering.until}" if status.recovering is not None else text
@@ -170,7 +162,7 @@ def _check_time(watch: Watch, observed: Observation, target: int, timeout_s: flo
     why = (
         f"no progress for {human_seconds(watch.still_s)}"
         if watch.still_s >= STALL_S
-        else f"not done after {human_seconds(waited_s)}; --timeout allows {human_seconds(timeout_s)}"
+        else f"not done after {human_seconds(waited_s)}, and --timeout allows {human_seconds(timeout_s)}"
     )
     measured = {
         "stalled_s": round(watch.still_s, 1),

@@ -62,7 +62,9 @@ def prove_equal(run: Run, target: int) -> Proof:
             return proof
         if attempt:
             again()
-    message = f"node {target} has caught up, but returned no digest at any of {MARKS_MAX} marks, so nothing is proved"
+    message = (
+        f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
+    )
     raise CtlError("needs_attention", message)
 
 
@@ -94,7 +96,7 @@ def _compare(run: Run, target: int) -> Proof | None:
     except CtlError as error:
         if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
             raise
-        run.note(f"no proof after {time.monotonic() - begun:.1f} s: {error.message}")
+        run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
     return _proof(found, target, other, leader)
 
@@ -107,7 +109,7 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     """
     ours, theirs = found[other], found[target]
     if ours.digest != theirs.digest and not ours.is_comparable(theirs):
-        message = f"node {target} has caught up, but runs another program than node {other}, so nothing is proved"
+        message = f"node {target} has caught up, but its data cannot be compared, as node {other} runs a different program"
         raise CtlError("needs_attention", message, hint="resume the run once both run the same version of the application")
     if ours.digest != theirs.digest:
         message = (

@@ -46,7 +46,7 @@ def reach(
     """Return the first poll that shows the goal, acting on each one that does not.
 
     Args:
-        otherwise: Says what is so if the goal is not reached in time.
+        otherwise: The error message if the goal is not reached in time.
         told_by: The nodes whose own status shows the goal; a poll waits for them if they are slow.
         within_s: The time limit, in place of `leader_wait_s`.
         passing: Further error codes after which `act` is repeated.
@@ -109,7 +109,7 @@ def leader_of(observed: Observation) -> NodeStatus:
         CtlError: There is none.
     """
     if observed.leader is None:
-        raise CtlError("no_leader", "no node leads at the moment")
+        raise CtlError("no_leader", "there is no leader at the moment")
     return observed.leader
 
 

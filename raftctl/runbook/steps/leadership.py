@@ -13,9 +13,8 @@ from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, in
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow, Role
 from raftctl.errors import CtlError
-from raftctl.runbook.framework import Run
+from raftctl.runbook.framework import Run, Step
 from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
-from raftctl.text import node_list
 
 ARM_TTL_S: Final = 600.0
 """The permission ends by itself if this program is killed."""
@@ -32,7 +31,9 @@ def leader_without(observed: Observation, target: int) -> NodeStatus:
     """
     leader = leader_of(observed)
     if leader.node_id == target:
-        raise CtlError("is_leader", f"node {target} leads; this is not possible for the leader", rule_ids=["not-leader"])
+        raise CtlError(
+            "is_leader", f"node {target} is the leader, and this step needs another node to lead", rule_ids=["not-leader"]
+        )
     return leader
 
 
@@ -73,9 +74,9 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
     def another_leads(observed: Observation) -> bool:
         return observed.leader is not None and observed.leader.node_id != target
 
-    now = leader_of(reach(run, another_leads, transfer, f"node {target} still leads"))
+    now = leader_of(reach(run, another_leads, transfer, f"node {target} is still the leader"))
     if not has_led:
-        return HandOver(None, f"node {target} does not lead")
+        return HandOver(None, f"node {target} is not the leader")
     wait_for_writes(run, target, timeout_s)
     return HandOver(now.node_id, f"node {now.node_id} leads term {now.term}")
 
@@ -124,8 +125,8 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     needed = in_every_majority(len(voters))
     if len(holders) < needed or barrier.log_id.term != leader.term:
         message = (
-            f"the barrier, {barrier.log_id}, is held by {node_list(sorted(holders))}; "
-            f"{needed} voters are needed in term {leader.term}"
+            f"only {len(holders)} of the other voters have every write up to {barrier.log_id}, "
+            f"but {needed} must confirm that in term {leader.term}"
         )
         raise CtlError("quorum_impossible", message, rule_ids=["holders-without-target"])
     return barrier
@@ -142,10 +143,16 @@ def allow_revert(run: Run, target: int) -> None:
     retry_on_leader_change(run, attempt)
 
 
+def clean_up(target: int) -> Step:
+    """Return the last step of a rejoin, which revokes the permission if the node has not used it."""
+    unused = f"revoked the unused permission for node {target} to come back empty"
+    return Step(name="disarm", title="Clean up", do=lambda run: unused if disarm(run, target) else "")
+
+
 def disarm(run: Run, target: int) -> bool:
     """Revoke the permission; return whether there was one.
 
-    It exists in the memory of one leader only, and ends with its leadership.
+    The permission exists only in the memory of one leader, and ends with that node's leadership.
     """
 
     def attempt() -> bool:

@@ -42,7 +42,7 @@ def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None)
 
 def preflight(rules: Rules) -> Step:
     """Return the step that checks the rules of the plan again: time has passed at the prompt."""
-    return Step(name="preflight", title="Check all rules again", rules=rules, do=lambda _run: "all rules hold")
+    return Step(name="preflight", title="Repeat the checks", rules=rules, do=lambda _run: "all checks passed")
 
 
 def target_member(observed: Observation, node: int) -> Finding:
@@ -60,18 +60,18 @@ def target_member(observed: Observation, node: int) -> Finding:
             if status is None
             else "its engine does not run, or its data directory is not the expected one"
         )
-        hint = Advice(f"start node {node} first, or restart it if it hangs", "for its problems", Command("doctor"))
+        hint = Advice(f"start node {node} first, or restart it if it hangs", "to see its problems", Command("doctor"))
         return finding("target-member", False, f"node {node}: {measured}", "the node runs", hint=hint)
     return finding("target-member", True, f"a {observed.role(node)}, {status.state}", f"node {node} is a member and runs")
 
 
 def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
-    """Return why the node that a run began with is no more; empty if it may be there."""
+    """Return why the node that a run began with no longer exists; empty if it may still exist."""
     if is_settled(observed) and observed.role(node) == Role.NONE:
         return f"node {node} is no longer a member"
     status = observed.status(node)
     if incarnation and status is not None and status.incarnation != incarnation:
-        return f"node {node} has another data directory now"
+        return f"node {node} has a different data directory now"
     return ""
 
 
@@ -97,7 +97,7 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
 
 
 def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
-    lacking, wanted = not_healthy(observed), "every member runs and follows"
+    lacking, wanted = not_healthy(observed), "every member is up and has caught up"
     return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, overridable=overridable)
 
 
@@ -114,8 +114,5 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
         if not lacking:
             return observed
         if not again():
-            raise CtlError(
-                "not_observed",
-                f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}",
-                hint=Advice("for the problems and their fixes", Command("doctor")),
-            )
+            message = f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}"
+            raise CtlError("not_observed", message, hint=Advice("to see the problems and their fixes", Command("doctor")))

@@ -1,14 +1,24 @@
-"""Wipes a node, and undoes a wipe, safely even after a crash or a lost reply.
+"""Wipes a node, and rolls a wipe back, safely even after a crash or a lost reply.
 
-Rules:
+The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether it
+happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0
+without having done anything. Meanwhile a service manager or a person may start the node.
+
+The simple answer is to wipe again whenever in doubt. But a node that has run since the barrier has
+acknowledged entries that the barrier does not protect, and a second wipe could lose them. The
+opposite answer, to assume that the wipe happened, reports a rejoin of a node that kept its old data.
+
+The design: the wipe is an *order* that is valid for one run of the engine, and only the node itself
+is believed about the result.
+
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
-the same reply twice.
-2. The order names the run of the engine that was stopped before the barrier. If it arrives late,
-   after the engine has run again, it does nothing.
+   the same reply twice.
+2. The order names the run of the engine that was stopped before the barrier. If the order arrives
+   late, after the engine has run again, it does nothing.
 3. After a lost reply the wipe may have happened. While the engine has not run since, the order is
    repeated to learn where the old data is. Once it has run, the node is asked for its retired data.
 4. A wipe can be undone until the log of the node extends beyond the barrier. The node itself
-decides.
+   decides.
 5. No reply and no exit status proves a wipe, and neither does equal data. Only the node does: it
    recovers up to the barrier of the order, or lists retired data that it did not have before.
 Source: docs/rejoin.md.
@@ -62,9 +72,9 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
     """Send the order; `prepare` stops the node and creates the order if there is no valid one."""
     if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
         if is_seen(run, state, target):
-            run.note(f"node {target} was started meanwhile, after the wipe")
+            run.note(f"node {target} was wiped, and has been started since")
             return _summary(state)
-        run.note(f"node {target} was started meanwhile, and was not wiped")
+        run.note(f"node {target} was started before it could be wiped")
         state.wipe_order = None
     is_first = state.wipe_order is None
     order = state.wipe_order = state.wipe_order or prepare()
@@ -139,7 +149,7 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
     if not state.wipe_seen:
         state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
         run.save()
-        hint = f"check that the wipe of the driver works on the data directory of node {target}"
+        hint = f"check that the driver's wipe command acts on the data directory of node {target}"
         raise CtlError("not_observed", f"node {target} runs, but shows no sign of a wipe", hint=hint)
 
 
@@ -180,9 +190,9 @@ def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
     if not is_seen(run, state, target):
         state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
     elif status.recovering is None:
-        state.recovered = f"node {target} has recovered: its log extends beyond the barrier, {order.recover_until}"
+        state.recovered = f"node {target} has already received new data (beyond {order.recover_until})"
     elif _place(status.last_log) > _place(order.recover_until):
-        state.recovered = f"node {target} has acknowledged entries beyond the barrier, {order.recover_until}"
+        state.recovered = f"node {target} has already acknowledged new data (beyond {order.recover_until})"
     run.save()
     return state.recovered
 
@@ -229,7 +239,7 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
             return False
         state.ran_wiped |= is_down
         if not state.retired_to:
-            raise point_of_no_return(f"node {target} was wiped, and the reply with the place of its old data was lost")
+            raise point_of_no_return(f"node {target} was wiped, and the reply that named its old data was lost")
         if is_down and driver.undoes_wipes:
             run.save()
             driver.stop()

@@ -38,7 +38,7 @@ _MISSING: Final = re.compile(r"missing required field `([\w-]+)`")
 _EXAMPLES: Final = {
     "name": 'put name = "…" before the first step',
     "steps": 'a step begins with [[steps]] and a line such as do = "snapshot"',
-    "do": 'do = "snapshot", for instance',
+    "do": 'add a line such as do = "snapshot"',
 }
 
 ACTIONS: Final[Mapping[str, tuple[frozenset[str], frozenset[str]]]] = {
@@ -96,7 +96,7 @@ def read_text(path: Path) -> str:
     Raises:
         CtlError: `not_found_here`; config, it cannot be read.
     """
-    hint = Advice("for the available runbooks", Command("runbook list"))
+    hint = Advice("to list the runbooks", Command("runbook list"))
     try:
         data = read_bytes(path)
     except FileNotFoundError as error:
@@ -127,7 +127,9 @@ def parse(text: str, where: str) -> RunbookFile:
         ) from error
     if _NAME.fullmatch(file.name) is None:
         raise CtlError(
-            "config", f"{where}: name = {file.name!r} is not valid", hint="letters, digits, - and _, a letter first"
+            "config",
+            f"{where}: name = {file.name!r} is not valid",
+            hint="use letters, digits, - and _, and begin with a letter",
         )
     for name in file.parameters:
         if _NAME.fullmatch(name) is None or name in BUILT_IN:
@@ -290,7 +292,7 @@ def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, 
             raise CtlError(
                 "usage",
                 f"--set {text}: {where} has no such parameter",
-                hint=f"write NAME=VALUE; its parameters are: {known}",
+                hint=f"write NAME=VALUE; the parameters are: {known}",
             )
         values[name] = value
     missing = [name for name, value in values.items() if value is None]

@@ -1,4 +1,4 @@
-"""Runs a runbook from a TOML file: each step on each of its nodes, with journal, undo and receipt.
+"""Runs a runbook from a TOML file: each step on each of its nodes, with journal, rollback and receipt.
 
 The nodes of each step are fixed when the plan is made. The journal contains the file, so a run can
 be resumed on any machine, even if the file has changed.
@@ -26,7 +26,8 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.drain import drain, undrain
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart
-from raftctl.runbook.drivers.command import is_down, is_up, run_words
+from raftctl.runbook.drivers.command import run_words
+from raftctl.runbook.drivers.interface import is_up
 from raftctl.runbook.drivers.selection import check_driver
 from raftctl.runbook.framework import Plan, Rules, Run, Runbook, Step
 from raftctl.runbook.shell_syntax import check_program
@@ -36,7 +37,7 @@ from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
-from raftctl.text import human_seconds, node_list
+from raftctl.text import counted, human_seconds, node_list
 
 _TIMEOUT_S: Final = 120.0
 _TIER: Final[Mapping[str, Tier]] = {
@@ -103,7 +104,7 @@ class FileRunbook(Runbook):
         tiers = [_TIER.get(step.do, Tier.MODERATE) for step in self._file.steps]
         return Plan(
             cluster=observed.cluster,
-            what=f"running {self._file.name} on cluster {observed.cluster}",
+            what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
                 one_leader(observed),
                 config_settled(observed, None),
@@ -161,12 +162,12 @@ class FileRunbook(Runbook):
         on = f" on {node_list(nodes)}" if nodes else "" if step.nodes is None else " on no node"
         match step.do:
             case "command":
-                back = "" if step.undo else " (no undo)"
+                back = "" if step.undo else " (cannot be rolled back)"
                 return f"{label}run {filled(step.run or '', values)}{on}{back}"
             case "manual":
-                return f"{label}ask a person: {filled(step.say or '', values)}{on}, until {step.until}"
+                return f"{label}ask a person: {filled(step.say or '', values)}{on}, and wait until {_goal(step)}"
             case "wait":
-                return f"{label}wait until {step.until}"
+                return f"{label}wait until {_goal(step)}"
             case _:
                 upto = f" up to {filled(str(step.upto), values)}" if step.upto is not None else ""
                 return f"{label}{step.do}{upto}{on}"
@@ -197,8 +198,8 @@ class FileRunbook(Runbook):
         """Return the rules of a step that may stop its node.
 
         A file may stop the cluster on purpose, and raftctl does not know what a command does. So
-        such a step is refused only if it is the first of a resumed run, when the cluster may be
-        another than its author had in mind.
+        such a step is refused only if it is the first of a resumed run, when the cluster may
+        differ from what the author of the file had in mind.
         """
         if node is None or not (entry.do in {"restart", "command"} or (entry.do, entry.until) == ("manual", "down")):
             return None
@@ -250,7 +251,7 @@ class FileRunbook(Runbook):
         again = run.poll(self._limit_s(entry))
         while (seen := action.seen(run.client.observe())) is None:
             if not again():
-                raise CtlError("not_observed", f"{action.what} was requested, but not observed")
+                raise CtlError("not_observed", f"the request to {action.what} was accepted, but its effect was not seen")
         return seen
 
     def _action(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Action:
@@ -272,11 +273,11 @@ class FileRunbook(Runbook):
         limit_s = self._limit_s(entry)
         if entry.until == "healthy":
             wait_until_healthy(run, limit_s)
-            return "every member runs and follows"
+            return "every member is up and has caught up"
         again = run.poll(limit_s)
         while (leader := run.client.observe().leader) is None:
             if not again():
-                raise CtlError("not_observed", f"no node leads after {human_seconds(limit_s)}")
+                raise CtlError("not_observed", f"there is no leader after {human_seconds(limit_s)}")
         return f"node {leader.node_id} leads term {leader.term}"
 
     def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> str:
@@ -293,22 +294,17 @@ class FileRunbook(Runbook):
         values = {**self._values(self.state.cluster), "node": "" if node is None else node}
         instruction = filled(entry.say or "", values)
         limit_s = self._limit_s(entry)
-        seen: Callable[[], bool]
-        match entry.until:
-            case "up":
-                seen = is_up(run.client, node or 0)
-            case "down":
-                seen = is_down(run.client, node or 0)
-            case "leader":
-                seen = lambda: run.client.observe().leader is not None  # noqa: E731 (one of four)
-            case _:
-                seen = lambda: not not_healthy(run.client.observe())  # noqa: E731
-        run.output.say(f"please {instruction}; waiting until {entry.until} (at most {human_seconds(limit_s)})")
-        again = run.poll(limit_s, guarded=entry.until == "down" and node is not None)
-        while not seen():
-            if not again():
-                raise CtlError("not_observed", f"not {entry.until} within {human_seconds(limit_s)}: {instruction}")
-        return f"{entry.until}"
+
+        def is_seen() -> bool:
+            if entry.until in {"up", "down"}:
+                return is_up(run.client, node or 0) == (entry.until == "up")
+            observed = run.client.observe()
+            return observed.leader is not None if entry.until == "leader" else not not_healthy(observed)
+
+        goal, limit = _goal(entry), human_seconds(limit_s)
+        run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
+        run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=entry.until == "down")
+        return goal
 
     def _restart(self, run: Run, entry: StepEntry, node: int) -> str:
         step = self._restart_step(entry, node)
@@ -321,14 +317,13 @@ class FileRunbook(Runbook):
         restart.state = self.state
         return restart.step_of(node)
 
-    def _undo_of(self, entry: StepEntry, node: int | None) -> Callable[[Run], None] | None:
+    def _undo_of(self, entry: StepEntry, node: int | None) -> Callable[[Run], object] | None:
         if entry.do == "command" and entry.undo:
-            template = entry.undo
-            return lambda run: _forget(self._command(run, template, entry, node))
+            return partial(self._command, template=entry.undo, entry=entry, node=node)
         if entry.do == "drain":
-            return lambda run: _forget(undrain(run, node or 0))
+            return partial(undrain, node=node or 0)
         if entry.do == "restart":
-            return lambda run: _undo(self._restart_step(entry, node or 0), run)
+            return self._restart_step(entry, node or 0).undo
         return None
 
     def _limit_s(self, entry: StepEntry) -> float:
@@ -341,9 +336,8 @@ class FileRunbook(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         file = data["file"]
-        count = len(data["steps"])
         return [
-            f"{file['name']} is done on cluster {data['cluster']}: {count} step{'s' if count != 1 else ''}.",
+            f"{file['name']} is done on cluster {data['cluster']}: {counted(len(data['steps']), 'step')}.",
             f"  file:      {file['path']}, sha256 {file['sha256'][:16]}…",
         ]
 
@@ -352,10 +346,8 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
     return fill_parameters(shlex.split(template), values, where)
 
 
-def _undo(step: Step, run: Run) -> None:
-    assert step.undo is not None
-    step.undo(run)
-
-
-def _forget(_summary: str) -> None:
-    """An undo returns nothing."""
+def _goal(step: StepEntry) -> str:
+    """Return the `until` of a step as a clause."""
+    return {"leader": "there is a leader", "healthy": "the cluster is healthy"}.get(
+        step.until or "", f"the node is {step.until}"
+    )

@@ -1,0 +1,64 @@
+"""Waits out the moments in which a healthy cluster fails a rule, so that a script needs no retry.
+
+During an election, or while a disk stalls, the voters disagree about the leader or have not heard
+from each other. A refusal then would be true, but useless: the same command succeeds a moment later.
+A refusal for a node that is down is useful, and must come quickly.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from raftctl.actions.action import Action
+from raftctl.checks.findings import TRANSIENT_RULES
+from raftctl.cluster.observation import Observation
+from raftctl.deadline import TRANSIENT_S, Deadline
+from raftctl.session import Session
+
+_ELECTIONS: Final = 5
+_STALL_S: Final = 10.0
+"""How long a busy disk may stall, however short the elections are."""
+_POLL_EVERY_S: Final = 0.2
+_OF_A_MOMENT: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
+
+
+class Settling:
+    """The time that a cluster gets to settle: a few of its own elections if that may help, else `TRANSIENT_S`."""
+
+    def __init__(self, session: Session, first: Observation, most_s: float = math.inf) -> None:
+        election_s = max((status.election_timeout_max_ms or 0.0 for status in first.statuses), default=0.0) / 1000
+        self._short, self._long = (
+            Deadline(min(most_s, one)) for one in (TRANSIENT_S, max(_STALL_S, _ELECTIONS * election_s))
+        )
+        self._output, self._is_noted = session.output, False
+
+    def again(self, observed: Observation) -> bool:
+        """Wait a moment, and return whether to poll again after this poll."""
+        if self._short.again(_POLL_EVERY_S):
+            return True
+        if not _may_settle(observed) or not self._long.again(_POLL_EVERY_S):
+            return False
+        if not self._is_noted:
+            self._output.note(f"waiting up to {math.ceil(self._long.left_s)} s for the cluster to settle")
+            self._is_noted = True
+        return True
+
+
+def _may_settle(observed: Observation) -> bool:
+    """Return whether every member runs, or a quorum is about to elect a leader."""
+    members = observed.membership.members
+    return bool(members) and (all(map(observed.runs, members)) or (observed.leader is None and observed.quorum.reached))
+
+
+def settled_plan(session: Session, observe: Callable[[], Observation], plan: Callable[[Observation], Action]) -> Action:
+    """Return the plan of an action, made again while the cluster settles."""
+    observed = observe()
+    settling = Settling(session, observed, 0.0 if session.flags.dry_run or session.explains else session.timeout_s / 2)
+    while True:
+        action = plan(observed)
+        failed = {one.rule for one in action.findings if one.verdict.refuses} - {*session.flags.override}
+        if not (failed and failed <= _OF_A_MOMENT and _may_settle(observed) and settling.again(observed)):
+            return action
+        observed = observe()
