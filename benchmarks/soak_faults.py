@@ -14,7 +14,7 @@ from typing import Final
 
 import httpx
 
-from tests.acceptance.cluster import Cluster, Node
+from tests.acceptance.cluster import Cluster, Node, wait_until
 
 LASTING: Final = 1
 """The node whose process runs through the soak."""
@@ -98,7 +98,17 @@ class Faults:
             shutil.rmtree(retired)
 
     def _raftctl(self, *words: str) -> None:
-        self._cluster.raftctl(*words)
+        """Run a command once the last fault is over. Elections go on all the time here, so it is
+        repeated after the two exit codes that say that an election came between.
+        """
+
+        def is_done() -> bool:
+            self._cluster.healthy()
+            ran = self._cluster.raftctl(*words, code=None)
+            assert ran.code in {0, 6, 11}, ran.transcript()
+            return ran.code == 0
+
+        wait_until(is_done, " ".join(words))
 
 
 TROUBLE: Final = (AssertionError, httpx.HTTPError)

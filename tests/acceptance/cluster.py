@@ -12,7 +12,6 @@ import base64
 import json
 import os
 import random
-import re
 import shlex
 import shutil
 import signal
@@ -44,17 +43,11 @@ QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartb
 """For tests in which leaders die: they have to be ready for one more election at any time."""
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}
 """For tests in between: they wait for a leader to give up, and rely on one before."""
-PASSING = {"one-leader", "others-healthy", "config-settled", "all-healthy", "target-caught-up", "target-reachable"}
-"""Rules that a cluster fails for a moment when a disk stalls: raftctl refuses then, changes
-nothing, and may be asked again.
-"""
 LAST_LINES = 30
 """Of each log and each output, in the report of a test that failed."""
 LAST_RUNS = 6
 NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """For clients of plain HTTP: by default each would parse all public root certificates."""
-
-REFUSED, CONFLICT, NO_LEADER = 5, 6, 11
 
 INTERRUPTIBLE = """
 import signal
@@ -113,24 +106,6 @@ class Ran:
         return json.loads(self.stderr[start:])
 
     @property
-    def refused_by(self) -> set[str]:
-        """The rules that refused it, if any did."""
-        reasons = self.stderr.partition("nothing was changed: ")[2]
-        in_short = re.match(r"([a-z, -]+) do(es)? not hold", reasons)
-        if in_short:
-            return set(re.split(r", | and ", in_short[1]))
-        return set(re.findall(r"(?:^|\); )([a-z-]+): ", reasons))
-
-    @property
-    def is_refused_for_a_moment(self) -> bool:
-        """Nothing was changed, because the cluster was not well, or an election came between the
-        look at it and the request.
-        """
-        if self.code == REFUSED:
-            return bool(self.refused_by) and self.refused_by <= PASSING
-        return self.code == NO_LEADER or (self.code == CONFLICT and "expected " in self.stderr)
-
-    @property
     def command(self) -> str:
         return shlex.join(["raftctl", *self.arguments])
 
@@ -167,12 +142,6 @@ class Running(subprocess.Popen[str]):
             yield from self.stdout
         finally:
             end.cancel()
-
-    def is_refused_for_a_moment(self) -> bool:
-        """See `Ran`; only of one that has ended."""
-        if self.returncode in {REFUSED, CONFLICT, NO_LEADER}:
-            self.communicate()
-        return self._ran is not None and self._ran.is_refused_for_a_moment
 
     def communicate(self, *arguments: Any, **options: Any) -> tuple[str, str]:
         if self._ran is None:
@@ -525,6 +494,17 @@ raft = "{node.raft_address}"
 
         wait_until(rests, "everything is applied by everybody")
 
+    def healthy(self) -> None:
+        """Wait until one leader replicates to every member that is alive. Unlike `settled`, this
+        allows writes to go on.
+        """
+
+        def replicates(leader: Json) -> bool:
+            alive = [str(node.node_id) for node in self if node.alive]
+            return all(one["state"] == "replicate" for node, one in (leader["replication"] or {}).items() if node in alive)
+
+        self.until_leader(replicates, "the leader replicates to every member")
+
     def until_leader(self, holds: Callable[[Json], Any], what: str, among: Sequence[int] | None = None) -> Json:
         """Wait until that holds for the status of the current leader; return it."""
 
@@ -587,19 +567,8 @@ raft = "{node.raft_address}"
         self, *arguments: str, code: int | None = 0, stdin: str | None = None, more: dict[str, str] | None = None
     ) -> Ran:
         """Run raftctl as a script does (no terminal), with `more` in its environment; it must exit
-        with `code` (None: any).
-
-        One that must succeed is asked again if it was refused for a moment.
+        with `code` (None: any). The command is never repeated.
         """
-        end = time.monotonic() + DEADLINE_S
-        ran = self._ran(arguments, stdin, more)
-        while code == 0 and ran.is_refused_for_a_moment and time.monotonic() < end:
-            ran = self._ran(arguments, stdin, more)
-        if code is not None:
-            assert ran.code == code, f"not {code}:\n{ran.transcript()}"
-        return ran
-
-    def _ran(self, arguments: Sequence[str], stdin: str | None, more: dict[str, str] | None) -> Ran:
         done = subprocess.run(
             [sys.executable, "-m", "raftctl", *arguments],
             cwd=self.directory,
@@ -612,6 +581,7 @@ raft = "{node.raft_address}"
         )
         ran = Ran(arguments, done.returncode, done.stdout, done.stderr)
         self.ran.append(ran)
+        assert code in {None, ran.code}, f"not {code}:\n{ran.transcript()}"
         return ran
 
     def raft_engine(self, *arguments: str | Path, code: int | None = 0) -> Ran:
@@ -632,24 +602,16 @@ raft = "{node.raft_address}"
         return ran
 
     def begin_raftctl(self, begun: Callable[[], bool], *arguments: str) -> Running:
-        """Start raftctl, and return when that is so or the run is over; again if the cluster was
-        not well for a moment.
-        """
+        """Start raftctl, and return when `begun()` is true or raftctl has exited."""
         running = self.start_raftctl(*arguments)
         end = time.monotonic() + DEADLINE_S
-        while not begun():
+        while not begun() and running.poll() is None:
             assert time.monotonic() < end, f"not begun: raftctl {shlex.join(arguments)}"
-            if running.poll() is not None:
-                if begun() or not running.is_refused_for_a_moment():
-                    break
-                running = self.start_raftctl(*arguments)
             time.sleep(0.001)  # a step may be over in a few milliseconds
         return running
 
     def last_run(self, **more: str) -> Json:
-        """The run of a runbook that raftctl began last; one before it may have been refused for a
-        moment.
-        """
+        """Return the run of a runbook that raftctl began last."""
         items = self.raftctl("runs", "list", "-o", "json", more=more).data["items"]
         return max(items, key=lambda run: run["began"])
 

@@ -112,6 +112,7 @@ def shared(
     if not standing:
         standing.append(Cluster(tmp_path_factory.mktemp("shared")))
         standing[0].begin()
+    standing[0].healthy()
     yield standing[0]
     if request.node.stash.get(_failed, False):
         standing.pop().end()  # the next test gets a sound one

@@ -97,7 +97,7 @@ def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(cluster: Cluster
     others = [option for node in lost for option in ("--add", node.member)]
     cluster.raftctl("recover", "finish", "plan.json", *others, "--yes")
     cluster.settled()
-    cluster.raftctl("health")
+    cluster.raftctl("health", "--wait")
     assert "of the old cluster" in cluster.raftctl("backup", "status", code=10).stdout
     saved = cluster.raftctl("backup", "save", "backups/", "--keep", "1", "-o", "json").data
     assert saved["others"] == [{"cluster_id": plan["old_cluster_id"], "backups": 1}]

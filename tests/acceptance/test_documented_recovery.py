@@ -62,7 +62,7 @@ def end_of(plan: dict) -> int:
 def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> None:
     """Every node has the acknowledged writes up to a revision, and the keys of the past."""
     cluster.settled()
-    cluster.raftctl("health")
+    cluster.raftctl("health", "--wait")
     cluster.raftctl("verify", "digest")
     for node in cluster:
         assert [key for key in missing(load, node) if load.revisions[key] <= upto] == []

@@ -86,7 +86,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, rele
     assert [missing(load, node) for node in cluster] == [[], [], []]
     assert_equal_contents(list(cluster))
     assert json.loads(old_raftctl(cluster, released, "verify", "digest", "-o", "json"))["data"]
-    assert cluster.raftctl("health").code == 0
+    cluster.raftctl("health", "--wait")
 
 
 def test_a_cluster_is_upgraded_and_moved_to_tls_and_loses_nothing(make_cluster, released: Path):
