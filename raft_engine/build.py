@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 REASON = Path(__file__).with_name("plain_because.txt")
-"""In a wheel that could not be compiled: why, in a line."""
+"""In a wheel that could not be compiled, this file gives the reason in one line."""
 
 
 def is_compiled() -> bool:
@@ -19,7 +19,7 @@ def is_compiled() -> bool:
 
 
 def describe_build() -> str:
-    """Return which build this is, and why if it is not the compiled one that was to be made."""
+    """Return which build this is, with the reason if the compilation failed."""
     if is_compiled():
         return "compiled"
     try:

@@ -17,8 +17,9 @@ from raft_engine.errors import ConfigError
 
 LEADER_LEASE: Final = 0.8
 """The lease as a share of the shortest election timeout. No follower campaigns before that timeout,
-so a shorter lease protects the leader as well; heartbeats of a third of it renew the lease
-twice."""
+so a shorter lease protects the leader just as well. Heartbeats at a third of the timeout renew the
+lease twice before it expires.
+"""
 
 BUSY_POLL_US_MAX: Final = 10_000
 """Polling does not speed up a write whose steps take longer than 10 ms."""
@@ -32,86 +33,101 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """
 
     election_timeout_min_ms: int = 150
-    """Without messages from a leader, a voter campaigns after a random time between this and the
-    longest timeout (paper 9.3)."""
+    """The shortest election timeout. A voter that hears from no leader campaigns after a random
+    time between the shortest and the longest timeout (paper 9.3).
+    """
     election_timeout_max_ms: int = 300
     """The longest election timeout."""
     heartbeat_interval_ms: int = 50
-    """Time between two heartbeats of a leader; below the shortest election timeout."""
+    """The time between two heartbeats of a leader. It must be below the shortest election timeout."""
     heartbeat_min_interval_ms: int = 0
-    """The leader sends no heartbeat to a node that answered any message within this time; 0: it
-    always does."""
+    """The leader sends no heartbeat to a node that answered any message within this time. With 0,
+    it sends every heartbeat.
+    """
     enable_pre_vote: bool = True
     """Before a campaign a node asks whether it could win, without raising its term (dissertation
     9.6)."""
     max_payload_entries: int = 300
-    """Entries in one append request."""
+    """The most entries in one append request."""
     max_payload_bytes: int = 1024 * 1024
-    """Bytes of entries in one append request; a single larger entry is still sent."""
+    """The most bytes of entries in one append request. A single larger entry is still sent."""
     max_inflight_requests: int = 64
-    """Unanswered append requests to one node."""
+    """The most unanswered append requests to one node."""
     max_append_entries: int = 4096
-    """Client writes appended to the log in one batch."""
+    """The most client writes that are appended to the log in one batch."""
     api_batch_linger_ms: float = 0
-    """How long a write may wait for others to share its batch; 0: it does not wait."""
+    """How long a write may wait for other writes to share its batch. With 0, it does not wait."""
     replication_linger_ms: int = 8
-    """While writes follow each other quickly, a node that answers after the quorum gets one request
-    in this time, with all their entries. If a faster node stalls, the writes in progress wait up
-    to this much longer. 0: every node gets every batch at once."""
+    """Under a high rate of writes, a follower that is not needed for the quorum gets one combined
+    request in this interval. If a faster follower stalls, the writes in progress wait up to this
+    much longer. With 0, every node gets every batch at once.
+    """
     busy_poll_us: int = 100
     """While single writes follow each other, the event loop polls for this long after each step
-    before it sleeps. This gives a tenth more writes for a fifth more processor time; 0: it always
-    sleeps."""
+    before it sleeps. This trades CPU time for lower latency. With 0, the loop never polls.
+    """
     replication_lag_threshold: int = 5000
-    """A node that lacks more entries than this is refused as the target of a transfer and as a new
-    voter."""
+    """A node that lags by more entries than this cannot become a voter or the target of a
+    leadership transfer.
+    """
     snapshot_logs_since_last: int = 5000
-    """Entries after which a snapshot is built; 0: only on request. Builds take at most 5 % of the
-    time, so a large state that changes quickly has fewer."""
+    """A snapshot is taken after this many entries, or only on request with 0. Snapshots use at most
+    5 % of the time, so a large state that changes quickly gets fewer snapshots.
+    """
     snapshot_log_bytes_since_last: int = 64 * 1024 * 1024
-    """Bytes of log after which a snapshot is built, or the size of the last snapshot if that is
-    larger."""
+    """A snapshot is also taken after this many bytes of log, or after the size of the last snapshot
+    if that is larger.
+    """
     snapshot_max_chunk_size_bytes: int = 1024 * 1024
-    """Bytes of a snapshot in one message."""
+    """The most bytes of a snapshot in one message."""
     install_snapshot_timeout_ms: int = 2000
-    """A chunk without an answer for this long is sent again, from the offset that the receiver has
-    reached."""
+    """If a snapshot chunk gets no answer within this time, the leader sends again from the offset
+    that the receiver has reached.
+    """
     snapshot_send_bytes_per_s: int = 0
-    """Bytes of snapshots sent to one node per second, on average; 0: no limit."""
+    """The average rate at which snapshots are sent to one node, in bytes per second. 0 means no limit."""
     max_in_snapshot_log_to_keep: int = 1000
-    """Entries covered by the snapshot that the log keeps, so that a node that lags a little needs
-    no snapshot."""
+    """The log keeps this many entries that the snapshot already covers, so that a node that lags a
+    little needs no snapshot.
+    """
     max_in_snapshot_log_bytes_to_keep: int = 64 * 1024 * 1024
-    """Bytes of these entries that the log keeps, or the size of the snapshot if that is larger."""
+    """The log keeps at most this many bytes of such entries, or the size of the snapshot if that is
+    larger.
+    """
     purge_batch_size: int = 1
     """The smallest number of entries that a purge removes."""
     api_channel_size: int = 65536
-    """Requests that wait for the engine; further ones are refused as `overloaded`."""
+    """The most requests that may wait for the engine. Further requests are refused as `overloaded`."""
     state_machine_channel_size: int = 65536
-    """Entries passed to the state machine and not applied yet; others wait in the log."""
+    """The most entries that may be queued for the state machine. Further entries wait in the log."""
     max_uncommitted_bytes: int = 64 * 1024 * 1024
-    """Bytes of writes that are not committed and applied yet; further ones are refused as
-    `overloaded`."""
+    """The most bytes of writes that are not committed and applied yet. Further writes are refused
+    as `overloaded`.
+    """
     removed_leader_step_down_ms: int = 0
-    """How long a leader that was removed from the voters continues before it transfers leadership;
-    -1: until requested."""
+    """How long a leader that was removed from the voters continues before it transfers leadership.
+    With -1, it continues until it is asked to step down.
+    """
     reconnect_backoff_min_ms: int = 20
-    """Delay before a broken connection to a node is opened again; doubled after each failure."""
+    """The delay before a broken connection to a node is opened again. It doubles after each failure."""
     reconnect_backoff_max_ms: int = 1000
-    """The longest such delay."""
+    """The longest delay before a broken connection is opened again."""
     enable_tick: bool = True
-    """All timers of elections and heartbeats. `raftctl runtime-config` switches the `enable_…`
-    settings until a restart."""
+    """Enables all timers of elections and heartbeats. `raftctl runtime-config` switches the
+    `enable_…` settings until a restart.
+    """
     enable_heartbeat: bool = True
-    """Periodic heartbeats of a leader."""
+    """Enables the periodic heartbeats of a leader."""
     enable_elect: bool = True
-    """Elections started by a timer."""
+    """Enables elections after an election timeout."""
     allow_log_reversion: bool = False
-    """Every node may always rejoin with data lost. For tests only: acknowledged writes can be
-    lost."""
+    """Lets every node rejoin after it has lost data, without permission. Use this only in tests,
+    because acknowledged writes can be lost.
+    """
     on_unexpected_revert: Literal["fence", "panic"] = "fence"
-    """What a leader does when a node returns without entries that it had acknowledged: exclude the
-    node, or stop itself, as openraft does."""
+    """What a leader does when a node returns without entries that the node had acknowledged.
+    `fence` excludes the node. `panic` stops the leader, as openraft does.
+    """
 
     def __post_init__(self) -> None:
         for field in msgspec.structs.fields(Config):
@@ -130,7 +146,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         if self.heartbeat_min_interval_ms > self.heartbeat_interval_ms:
             raise ConfigError(
                 f"raft.heartbeat_min_interval_ms ({self.heartbeat_min_interval_ms}) must not be above "
-                f"raft.heartbeat_interval_ms ({self.heartbeat_interval_ms}), or leases run out between heartbeats"
+                f"raft.heartbeat_interval_ms ({self.heartbeat_interval_ms}), or leases expire between heartbeats"
             )
         if self.reconnect_backoff_min_ms > self.reconnect_backoff_max_ms:
             raise ConfigError("raft.reconnect_backoff_min_ms must not be above raft.reconnect_backoff_max_ms")
@@ -142,8 +158,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         """The duration of the leader's lease, 80 % of the shortest election timeout.
 
         For this long after hearing from a leader, a node votes for no other candidate, and the
-        leader may serve lease reads. It is shorter than any election timeout, so that a leader
-        known to be dead can be replaced sooner than one that is only silent.
+        leader may serve lease reads. The lease is shorter than any election timeout, so that a
+        leader that is known to be dead can be replaced sooner than a leader that merely does not
+        answer.
         """
         return self.election_timeout_min_ms * LEADER_LEASE
 
@@ -184,7 +201,7 @@ _LEAST: Final[Mapping[str, int]] = {
 
 MOST: Final[Mapping[str, tuple[int, str]]] = {
     "replication_linger_ms": (100, "a write waits this long when a follower stalls"),
-    "busy_poll_us": (BUSY_POLL_US_MAX, "longer than the next step of a write takes, it only keeps a processor busy"),
+    "busy_poll_us": (BUSY_POLL_US_MAX, "polling for longer only wastes CPU time"),
 }
 """The maximum, and its reason."""
 _FRACTIONS: Final = frozenset({"api_batch_linger_ms"})
@@ -192,8 +209,8 @@ _FRACTIONS: Final = frozenset({"api_batch_linger_ms"})
 
 
 def _check_kind(name: str, value: object, kind: type) -> None:
-    """Raise ConfigError if the value has another type than the default; the message says what is
-    allowed.
+    """Raise `ConfigError` if the value's type differs from that of the default. The message says
+    what is allowed.
     """
     is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
     if name in _FRACTIONS:
@@ -225,16 +242,16 @@ def _in_toml(value: object) -> str:
 
 
 OTHER_NAMES: Final[Mapping[str, str]] = {
-    "cluster_name": "set it at the top of node.toml, as cluster",
+    "cluster_name": "use the key `cluster` at the top of node.toml",
     "election_timeout_min": "durations carry their unit: raft.election_timeout_min_ms",
     "election_timeout_max": "durations carry their unit: raft.election_timeout_max_ms",
     "heartbeat_interval": "durations carry their unit: raft.heartbeat_interval_ms",
     "heartbeat_min_interval": "durations carry their unit: raft.heartbeat_min_interval_ms",
     "install_snapshot_timeout": "durations carry their unit: raft.install_snapshot_timeout_ms",
-    "send_snapshot_timeout": "each chunk has its own time: raft.install_snapshot_timeout_ms",
-    "snapshot_policy": "raft.snapshot_logs_since_last is the policy; 0 is never",
+    "send_snapshot_timeout": "each chunk has its own timeout: raft.install_snapshot_timeout_ms",
+    "snapshot_policy": "use raft.snapshot_logs_since_last, where 0 means never",
     "snapshot_max_chunk_size": "sizes carry their unit: raft.snapshot_max_chunk_size_bytes",
-    "removed_leader_step_down": "durations carry their unit: raft.removed_leader_step_down_ms; -1 is never",
+    "removed_leader_step_down": "durations carry their unit: raft.removed_leader_step_down_ms, where -1 means never",
     "backoff": "raft.reconnect_backoff_min_ms doubles up to raft.reconnect_backoff_max_ms",
     "api_batch_capacity": "raft.max_append_entries bounds how many writes share a batch",
     "api_batch_linger": "durations carry their unit: raft.api_batch_linger_ms",
@@ -252,11 +269,11 @@ def nearest(key: str, known: list[str]) -> str:
 
 
 def config_from_mapping(values: Mapping[str, object]) -> Config:
-    """Return the config with these settings; the others have their defaults.
+    """Return the config with these settings. All other settings have their defaults.
 
     Raises:
-        ConfigError: An unknown key (with the most similar known one), a wrong type, or a
-            contradiction.
+        ConfigError: A key is unknown, a value has the wrong type, or two settings contradict each
+            other. For an unknown key, the message suggests the most similar one.
     """
     for key in values:
         if key not in Config.__struct_fields__:

@@ -48,8 +48,8 @@
     ├── TransportError               a peer cannot be reached, or is another node
     └── SnapshotDeferred             raised by a state machine to postpone its snapshot
 
-A message says what happened, where, and what to do next. One table each derives the HTTP status and
-the exit code from these classes.
+A message says what happened, where, and what to do next. One table derives the HTTP status from
+these classes, and another table derives the exit code.
 Source: openraft `errors/`.
 """
 
@@ -104,7 +104,7 @@ class NodeNotFound(Refused):
 
 
 class QuorumNotEnough(ForwardToLeader):
-    """This node is the leader, but no quorum answers it. Nothing was done."""
+    """This node is the leader, but it cannot reach a quorum. Nothing was done."""
 
     @property
     def cluster(self) -> object:
@@ -151,7 +151,7 @@ class LearnerNotFound(ChangeMembershipError):
 
 
 class LearnerLagging(ChangeMembershipError):
-    """A new voter has not caught up. With its vote the cluster could lose its quorum."""
+    """A new voter has not caught up. Counting it as a voter could cost the cluster its quorum."""
 
 
 class TransferLeaderError(Refused):
@@ -222,8 +222,8 @@ class Rejected(RaftError):
 
 
 class SessionExpired(RaftError):
-    """The state machine no longer knows this session, or the result of this write was already
-    confirmed. Nothing was changed.
+    """The state machine no longer knows this session, or has already discarded the result of this
+    write. Nothing was changed.
     """
 
 
@@ -368,8 +368,9 @@ class StorageFailed(Fatal):
 
     @property
     def error_name(self) -> str | None:
-        """The error of the system or of SQLite, such as `ENOSPC` or `SQLITE_FULL`; None if there is
-        none. It defaults to that of the exception's cause.
+        """The name of the system's or SQLite's error, such as `ENOSPC` or `SQLITE_FULL`, or None.
+
+        By default the name is taken from the exception's cause.
         """
         cause = self.__cause__
         if self._error_name is not None:
@@ -384,8 +385,8 @@ class Panicked(Fatal):
 
 
 class RolledBack(Fatal):
-    """This node lost acknowledged data, as its disk or memory was restored from an older state. It
-    must not continue.
+    """This node lost acknowledged data, because its disk or memory was restored to an older state.
+    The node must not continue.
     """
 
 
@@ -433,7 +434,7 @@ class NewerFormat(StorageError):
     """A later version wrote this directory."""
 
     def __init__(self, message: str, *, path: str, offset: int | None = None) -> None:
-        hint = "run the version that wrote it, or a later one; going back needs the directory as it was before the upgrade"
+        hint = "run the version that wrote it, or a later one; to roll back, you need a copy of the directory from before the upgrade"
         super().__init__(message, path=path, offset=offset, hint=hint)
 
 

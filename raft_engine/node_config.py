@@ -1,8 +1,8 @@
 """Reads and checks node.toml.
 
-Everything is checked before a node starts. An unknown key is an error that names the most similar
-known one, as a setting must not be silently ignored. Relative paths are relative to the file.
-docs/configuration.md describes every setting.
+Everything is checked before a node starts. An unknown key is an error, because a setting must not
+be silently ignored, and the message suggests the most similar key. Relative paths are relative to
+the file. docs/configuration.md describes every setting.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def load_node_config(path: Path) -> NodeConfig:
     """Return the settings in the file.
 
     Raises:
-        ConfigError: It cannot be read, or a setting is unknown, missing, of the wrong type or
+        ConfigError: The file cannot be read, or a setting is unknown, missing, of the wrong type or
             dangerous.
     """
     try:
@@ -118,12 +118,13 @@ def load_node_config(path: Path) -> NodeConfig:
 
 
 def parse_node_config(document: Mapping[str, object], base: Path, target: Path | None = None) -> NodeConfig:
-    """Return the settings in a parsed file from directory `base`.
+    """Return the settings of a parsed file that is in the directory `base`.
 
     Args:
-        target: if the file is a link, the directory of its target.
+        target: If the file is a link, the directory of its target.
 
-    May raise ConfigError.
+    Raises:
+        ConfigError: A setting is unknown, missing, of the wrong type or dangerous.
     """
     _only(document, "", [*keys_of(""), "raft"])
     cluster = _cluster_name(_need(document, "cluster", str))
@@ -161,8 +162,8 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
 
 
 def settings_by_name(config: NodeConfig) -> dict[str, object]:
-    """Return the settings by their full names in node.toml, as values for JSON. Of keys and tokens
-    only the paths are included.
+    """Return the settings by their full names in node.toml, as values for JSON. For keys and
+    tokens, only the paths are included.
     """
     sections = {"advertise": config.advertise, "tls": config.tls, "raft": config.raft}
     settings = {
@@ -193,14 +194,16 @@ def why_not_reached(config: NodeConfig) -> str:
     if parts.port is not None or listens_on == usual:
         return ""
     return (
-        f"advertise.management = {config.advertise.management!r} names no port, so clients are sent to {usual}; the node listens "
+        f"advertise.management = {config.advertise.management!r} names no port, so clients are sent to {usual}, but the node listens "
         f"on {listens_on}. Unless a proxy is in between, add :{listens_on}"
     )
 
 
 def check_address(address: NodeAddress, where: str) -> NodeAddress:
-    """Return `address` if other nodes can connect to it. May raise ConfigError, which names
-    `where`.
+    """Return `address` after checking that other nodes can connect to it.
+
+    Raises:
+        ConfigError: The address is invalid or a wildcard. The message names the setting `where`.
     """
     check_host_port(address.raft, f"{where}.raft")
     check_management_url(address.management, f"{where}.management")
@@ -212,7 +215,7 @@ def check_management_url(url: str, where: str) -> None:
     """Check that clients can connect to `url`.
 
     Raises:
-        ConfigError: They cannot; the message names the setting `where`.
+        ConfigError: The URL is invalid or a wildcard. The message names the setting `where`.
     """
     _url(url, where)
     _check_connectable(host_name(urlsplit(url).netloc), where)
@@ -239,11 +242,11 @@ def _advertise(
 
 
 def _own(listen: str, key: str, scheme: str) -> str:
-    """Return the address listened on, if other nodes can connect to it."""
+    """Return the listen address as the advertised address, if other nodes can connect to it."""
     if host_name(listen) in {"0.0.0.0", "::"}:  # noqa: S104 (that is what is refused)
         example = f"{scheme}THIS-HOST:{listen.rpartition(':')[2]}"
         raise ConfigError(
-            f'listen.{key} is every address of this machine; set the address for the other nodes: [advertise] {key} = "{example}"'
+            f'listen.{key} stands for every address of this machine; say which address the other nodes should use: [advertise] {key} = "{example}"'
         )
     return listen
 
@@ -282,7 +285,7 @@ def check_scrub_interval(interval_s: int, name: str) -> int:
     """Return the value of the setting `name`.
 
     Raises:
-        ConfigError: It is out of range.
+        ConfigError: The value is out of range.
     """
     if not 0 <= interval_s <= 365 * SCRUB_INTERVAL_S:
         raise ConfigError(f"{name} must be 0 (never) to {365 * SCRUB_INTERVAL_S} (a year), not {interval_s}")
@@ -348,10 +351,12 @@ def read_security(
     *,
     section: str,
 ) -> tuple[Security, tuple[Alarm, ...]]:
-    """Return who may use the endpoint that listens on `listen` and is advertised as `url`, and the alarms about the tokens file.
+    """Return who may use the management endpoint, and the alarms about the tokens file.
 
     Args:
-        section: What errors put before the name of a setting.
+        listen: The address on which the endpoint listens.
+        url: The advertised URL of the endpoint.
+        section: The prefix of a setting's name in error messages.
 
     Raises:
         ConfigError: A host, a proxy or the tokens file is invalid.
@@ -404,24 +409,25 @@ def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Ala
         detail = f"every client that reaches {management} has all permissions"
         if not accepts_anyone:
             raise ConfigError(
-                f"{detail}; name a file with tokens or certificates: security.tokens (raftctl token create admin NAME writes a line), "
-                "or accept that: security.insecure_allow_anyone = true"
+                f"{detail}; set security.tokens to a tokens file (raftctl token create admin NAME writes a line), "
+                "or accept the risk with security.insecure_allow_anyone = true"
             )
         alarms.append(Alarm("insecure_anyone", detail, "set security.tokens"))
     return alarms
 
 
 def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
-    """Return the tokens in a file, and the alarm if others can read or change it.
+    """Return the tokens in a file, and an alarm if other users can read or change the file.
 
-    May raise ConfigError.
+    Raises:
+        ConfigError: The file cannot be read, or is invalid.
     """
     tokens = load_tokens(path)
     try:
         exposed = why_tokens_exposed(path)
     except OSError as error:  # it was removed in between
         raise ConfigError(f"{path} cannot be read: {error}") from error
-    hint = f"make it belong to the user of this node, and: chmod 600 {quote(str(path))}"
+    hint = f"make the node's user the owner of the file, then run: chmod 600 {quote(str(path))}"
     return tokens, (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
 
 
@@ -450,8 +456,8 @@ def _raft(document: Mapping[str, object]) -> Config:
 
 
 def _table(document: Mapping[str, object], key: str, where: str = "", described_as: str = "") -> Mapping[str, object]:
-    """Return a table after checking its keys against `SETTINGS`; `config_from_mapping` checks those
-    of [raft].
+    """Return a table after checking its keys against `SETTINGS`. `config_from_mapping` checks the
+    keys of [raft].
     """
     where = where or key
     table = document.get(key, {})
@@ -463,7 +469,7 @@ def _table(document: Mapping[str, object], key: str, where: str = "", described_
 
 
 def _optional(table: Mapping[str, object], where: str, kind: type[T]) -> T | None:
-    """Return the setting with the full name `where`; None: it is absent."""
+    """Return the setting with the full name `where`, or None if it is absent."""
     value = unquoted(table.get(where.rpartition(".")[2]), kind)
     if value is None:
         return None
@@ -483,8 +489,8 @@ def _need(table: Mapping[str, object], where: str, kind: type[T]) -> T:
 
 
 def _place(path: Path) -> Path:
-    """Return the directory of a file with its links as given, including those of the shell's
-    working directory.
+    """Return the directory of a file without resolving links, not even those in the shell's working
+    directory.
     """
     shell = Path(os.environ.get("PWD", ""))
     with suppress(OSError):
@@ -494,17 +500,15 @@ def _place(path: Path) -> Path:
 
 
 def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: NodeId) -> tuple[Path, tuple[Alarm, ...]]:
-    """Return the data directory. Version 0.1.0 resolved it relative to the target of a linked file,
-    so the data may be there.
+    """Return the data directory. Version 0.1.0 resolved the path relative to the target of a linked
+    file, so the data may be there.
     """
     path, other = setting_path(written, "data_dir", base), setting_path(written, "data_dir", target)
     if os.path.realpath(path) == os.path.realpath(other) or not holds_data(other, cluster, node_id):
         return path, ()
     if holds_data(path, cluster, node_id):
-        raise ConfigError(f"data_dir: both {path} and {other} hold data of this node; name the right one by its whole path")
-    detail = (
-        f"data_dir is relative to a file that is a link: {path} is empty, and the node uses {other}, which holds its data"
-    )
+        raise ConfigError(f"data_dir: both {path} and {other} hold data of this node; name the right one by its full path")
+    detail = f"the settings file is a link and data_dir is relative: {path} is empty, so the node uses {other}, which holds its data"
     return other, (Alarm("data_dir_of_link", detail, f'set data_dir = "{other}"', node_id),)
 
 

@@ -1,7 +1,7 @@
 """Decides what processes outside the cluster can do with a node.
 
-node.toml, `open_raft` and `raft-engine check-config` all ask `exposure_of`. Each of them words the
-answer in its own names of settings, and has its own way to accept a risk.
+node.toml, `open_raft` and `raft-engine check-config` all call `exposure_of`. Each caller words the
+result with its own names for the settings, and has its own way to accept a risk.
 """
 
 from __future__ import annotations

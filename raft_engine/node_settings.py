@@ -10,42 +10,42 @@ from typing import Final, NamedTuple
 
 
 class Setting(NamedTuple):
-    """One setting. Its `default` is TOML or a rule in words, and empty if it is required."""
+    """One setting. `default` is TOML or a rule in words, and is empty if the setting is required."""
 
     meaning: str
     default: str = ""
 
 
 SETTINGS: Final[Mapping[str, Setting]] = {
-    "cluster": Setting("Name of the cluster, 1 to 64 characters; nodes of another cluster are refused."),
+    "cluster": Setting("The name of the cluster, 1 to 64 characters. Nodes of another cluster are refused."),
     "node_id": Setting("A positive integer, unique in the cluster."),
-    "data_dir": Setting("Directory of this node alone, with mode 0700."),
+    "data_dir": Setting("A directory that only this node uses, with mode 0700."),
     "listen.management": Setting("host:port of the HTTP endpoint."),
     "listen.raft": Setting("host:port for the other nodes."),
     "advertise.management": Setting("URL at which clients and nodes reach the endpoint.", "the same as listen.management"),
     "advertise.raft": Setting("host:port at which the other nodes reach this one.", "the same as listen.raft"),
     "bootstrap.members.ID.management": Setting(
-        "URL of first member ID. Read only while data_dir is blank: the members then form the cluster without `raftctl init`."
+        "URL of the initial member ID. It is read only while data_dir is empty. The members then form the cluster without `raftctl init`."
     ),
-    "bootstrap.members.ID.raft": Setting("host:port of first member ID. The same on all first members."),
+    "bootstrap.members.ID.raft": Setting("host:port of the initial member ID. It must be the same on all initial members."),
     "storage.snapshots_to_keep": Setting(
-        "Snapshots on the disk; only the newest is ever used, the others are copies. Above 1, each is a full copy of the "
-        "data instead of a point.",
+        "How many snapshots stay on the disk. Only the newest is ever used. Above 1, each snapshot is a full copy of the "
+        "data instead of a checkpoint.",
         "1",
     ),
     "storage.scrub_interval_s": Setting(
-        "The whole state is read and compared with the other nodes within this time, and a small one more often; 0: never.",
+        "The whole state is read and compared with the other nodes at least this often. A small state is compared sooner. 0 means never.",
         "86400",
     ),
     "state_machine.kind": Setting(
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Nodes of one cluster may differ.', '"disk"'
     ),
     "security.tokens": Setting(
-        "File with one token a line: `role name sha256:HEX`. Only its owner may be able to write it. Read again when it changes.",
+        "File with one token a line: `role name sha256:HEX`. It must be writable only by its owner. It is read again when it changes.",
         "no tokens: no roles",
     ),
     "security.allowed_hosts": Setting(
-        "More values of the Host header to answer, besides localhost and the hosts of listen.management and advertise.management.",
+        "Further values of the Host header to accept, besides localhost and the hosts of listen.management and advertise.management.",
         "[]",
     ),
     "security.trusted_proxies": Setting(
@@ -53,23 +53,27 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "[]",
     ),
     "security.insecure_allow_plaintext": Setting(
-        "Listen on addresses that other machines reach, without encryption. An alarm says so.", "false"
+        "Allow listening without encryption on addresses that other machines can reach. The node raises an alarm.", "false"
     ),
     "security.insecure_allow_anyone": Setting(
-        "With [tls]: give all permissions to every client, on addresses that other machines reach. An alarm says so.",
+        "With [tls] and no tokens, give every client all permissions, even from other machines. The node raises an alarm.",
         "false",
     ),
-    "tls.cert": Setting("File with the certificate of this node, then its intermediate ones, in PEM form."),
-    "tls.key": Setting("File with its private key, which only its owner may read."),
-    "tls.ca": Setting("File with the authorities whose certificates are accepted."),
+    "tls.cert": Setting("File with the certificate of this node, followed by any intermediate certificates, in PEM form."),
+    "tls.key": Setting("File with the node's private key, which only its owner may read."),
+    "tls.ca": Setting("File with the CAs whose certificates are accepted."),
     "tls.mode": Setting(
-        '`"require"`: TLS only; `"allow"`: plaintext, too, while a cluster changes from one to the other.', '"require"'
+        '`"require"` accepts only TLS. `"allow"` also accepts plaintext, for switching a running cluster to or from TLS.',
+        '"require"',
     ),
     "tls.domain": Setting(
         "The certificate of node ID must have the DNS name `node-ID.DOMAIN`.", "the cluster's name, if it can be a DNS name"
     ),
     "tls.refuse": Setting("Certificates that are no longer accepted: `sha256:HEX`, as `raftctl cert show` prints it.", "[]"),
-    "tls.accept_expired": Setting("Accept certificates whatever their dates are. For repairs, on every node.", "false"),
+    "tls.accept_expired": Setting(
+        "Accept certificates regardless of their dates. Set it on every node to repair a cluster whose certificates have expired.",
+        "false",
+    ),
 }
 """Settings by full name. ID means any node id."""
 

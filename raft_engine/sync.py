@@ -4,8 +4,8 @@
         raft.write(b"5")
         raft.read(lambda counter: counter.value)
 
-The engine runs in its own thread. The methods may be called in any thread, and they block. At the
-end of the program, the engine is shut down. Processes that are not members use `connect`.
+The engine runs in its own thread. The methods block, and may be called in any thread. The engine is
+shut down when the program exits. Processes that are not members use `connect`.
 """
 
 from __future__ import annotations
@@ -51,23 +51,27 @@ def open_raft(
     Args:
         directory: The node's data directory.
         node_id: The id of this node.
-        members: The first members, including this node: a raft address host:port, or a `Member`
-            that also has the URL of its management endpoint. It is the same on each of them.
+        members: The initial members, including this node. Each is a raft address `host:port`, or a
+            `Member` that also has the URL of its management endpoint. Pass the same value on every
+            node.
         state_machine: An object, or a class or function that creates one. It is called in the
             engine's threads.
         cluster: The name of the cluster.
-        config: The engine's settings; None: the defaults.
-        management: The host:port on which the node listens for raftctl and `connect`.
-        tls: The settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
+        config: The engine's settings. None uses the defaults.
+        management: The `host:port` on which the node listens for raftctl and `connect`.
+        tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
         tokens: The file with the tokens for the management endpoint.
         allowed_hosts: Further host names by which clients call the management endpoint.
-        trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption,
-            and without a token if there is no `tokens` file, even with `tls`. The node then raises
-            the alarm `insecure_plaintext` or `insecure_anyone`.
-        wait_s: How long the first start waits for the other members; None: until all of them run.
-        scrub_interval_s: The longest time between two comparisons of this node's state with those of
-            the others. 0 switches them off, for a state machine whose snapshots of equal states differ.
+        trusted_proxies: The addresses or networks of proxies whose `X-Forwarded-For` header names
+            the client.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+            If there is no `tokens` file, they also need no token, even with `tls`. The node then
+            raises the alarm `insecure_plaintext` or `insecure_anyone`.
+        wait_s: How long the first start waits for the other members. None waits until all of them
+            run.
+        scrub_interval_s: The longest time between two comparisons of this node's state with the
+            states of the other nodes. 0 switches the comparisons off. Use 0 if equal states can
+            give different snapshots.
 
     Returns:
         The running engine.
@@ -75,7 +79,8 @@ def open_raft(
     Raises:
         ValueError: This node is not among the members.
         ConfigError: A setting is invalid, or gevent or eventlet has replaced threads.
-        StorageError: The directory cannot be used; `DirectoryLocked`: another process has it.
+        StorageError: The directory cannot be used. `DirectoryLocked` means that another process has
+            it open.
         TransportError: The node cannot listen on an address.
         Fatal: The engine failed while it started.
     """
@@ -117,20 +122,21 @@ def connect(
 
     This function does no I/O, so it may be called at import and before a fork. The object's calls
     block, and may be made in any thread or greenlet. Each command is carried out exactly once. The
-    object needs no closing, and its attributes stay empty: read the state with `@query` methods.
+    object does not need to be closed. Its attributes stay empty, so read the state with `@query`
+    methods.
 
     Args:
-        kind: The class that the members run, or a base class of it, such as `Shared`.
+        kind: The class that the members run, or one of its base classes, such as `Shared`.
         endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
             They are tried in this order.
-        token: A token with the role `write`, or `read` for queries alone.
-        token_file: A file with such a token. Files are read at the first call, and again after a
-            failure if they have changed.
-        ca_file: The authority of the members' certificates; None: those of the system.
+        token: A token with the role `write`. The role `read` is enough for queries.
+        token_file: A file with such a token. All files are read at the first call, and again after
+            a failure if they have changed.
+        ca_file: The CA that signed the members' certificates. None uses the CAs of the system.
         cert_file: This client's certificate, if the members ask for one.
-        key_file: Its key, unless that is in `cert_file`.
-        timeout_s: How long a call is repeated while no member answers.
-        insecure_allow_plaintext: Send the token to other machines without encryption.
+        key_file: The key of that certificate, unless the key is in `cert_file`.
+        timeout_s: How long a call is retried while no member answers.
+        insecure_allow_plaintext: Allow sending the token to other machines without encryption.
 
     Returns:
         An instance of `kind`.

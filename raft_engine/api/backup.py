@@ -1,9 +1,8 @@
-"""Backups of a running engine: a verified snapshot that covers every acknowledged write, kept while
-it is read.
+"""Backups of a running engine.
 
-A backup is a file of `storage.backup_format`. Only its header and end are in memory; the snapshot
-is read from disk.
-The checksum after the data follows etcd's `snapshot save`.
+A backup is a verified snapshot that covers every acknowledged write, in the format of
+`storage.backup_format`. Only its header and trailer are in memory. The snapshot is read from disk,
+and is kept until the backup is closed. The checksum after the data follows etcd's `snapshot save`.
 """
 
 from __future__ import annotations
@@ -33,17 +32,14 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 from raft_engine.types.snapshot import SnapshotMeta
 
 PIECE_BYTES: Final = 128 * 1024
-"""As the smallest chunks of a snapshot that is sent: the event loop is occupied while it sends
-one."""
+"""The size of the smallest snapshot chunks, because the event loop is busy while it sends a piece."""
 SNAPSHOT_WAIT_S: Final = 86400.0
 """Effectively unlimited: the wait ends when the caller stops waiting for the backup."""
 _HOLDS_MAX: Final = 10
 
 
 class ClusterNames(NamedTuple):
-    """The cluster of an engine. Empty if the engine does not use a data directory of this
-    package.
-    """
+    """The name and id of an engine's cluster. Both are empty if the engine runs on custom stores."""
 
     cluster: str = ""
     cluster_id: str = ""
@@ -52,7 +48,8 @@ class ClusterNames(NamedTuple):
 class Backup:
     """A backup file, returned by `Raft.backup`.
 
-    It can be read in any thread until it is closed or the engine stops. Reading and closing block.
+    A backup can be read in any thread until it is closed or the engine stops. Reading and closing
+    block.
 
         with await raft.backup() as backup:
             for piece in backup:
@@ -68,7 +65,7 @@ class Backup:
     def __init__(
         self, description: BackupDescription, snapshot: HeldSnapshot, size_bytes: int, abandoned: threading.Event
     ) -> None:
-        """Read and verify the whole snapshot. Blocks.
+        """Read and verify the whole snapshot. This blocks.
 
         Raises:
             Damaged: Stored data is corrupt.
@@ -145,7 +142,7 @@ _Made = TypeVar("_Made", Backup, BackupStream)
 
 
 class _ShippedSnapshot:
-    """A snapshot of a store without `hold`. It is readable until the store replaces it."""
+    """A snapshot of a store that has no `hold` method. It is readable until the store replaces it."""
 
     def __init__(self, snapshots: SnapshotStorage, meta: SnapshotMeta) -> None:
         self.read: Callable[[int, int], bytes] = partial(snapshots.read_chunk, meta)
@@ -155,7 +152,7 @@ class _ShippedSnapshot:
 
 
 class BackupMaker:
-    """Creates the backups of one engine, and closes them when it ends."""
+    """Creates the backups of one engine, and closes them when the engine stops."""
 
     def __init__(
         self,
@@ -183,14 +180,16 @@ class BackupMaker:
         """Return a backup of the acknowledged state.
 
         Args:
-            confirm: returns when every write acknowledged before the call is applied here; None:
-                the backup may lack some of them.
-            cover: returns when a snapshot covers everything applied.
+            confirm: Returns once every write that was acknowledged before the call is applied here.
+                With None, the backup may lack some of those writes.
+            cover: Returns once a snapshot covers everything that is applied.
         """
         describe = await self._begin(backup_id, confirm)
         outcome = await cover()
         if not outcome.observed:
-            raise Refused(Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again: the snapshot is being built"))
+            raise Refused(
+                Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again, because the snapshot is still in progress")
+            )
         abandoned = threading.Event()
 
         def work() -> Backup:
@@ -212,12 +211,13 @@ class BackupMaker:
         membership_after: Callable[[LogId], Awaitable[StoredMembership]],
         skip_damaged: bool = False,
     ) -> BackupStream:
-        """Return a backup of the acknowledged state of `store`, which is made while it is read.
+        """Return a backup of the acknowledged state of `store`, which is encoded while it is read.
 
         Args:
             confirm: As in `make`.
-            membership_after: Returns the last committed membership, once an entry is applied.
-            skip_damaged: Whether to leave damaged keys out. The description then names them.
+            membership_after: Waits until an entry is applied, and returns the last committed
+                membership.
+            skip_damaged: Whether to leave out damaged keys. The description then lists those keys.
         """
         describe = await self._begin(backup_id, confirm)
         if store.last_applied == BEFORE_LOG:
@@ -262,19 +262,17 @@ class BackupMaker:
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
         if self._over.is_set():
             await asyncio.to_thread(backup.close)
-            raise Stopped("the engine has ended; the backup was abandoned")
+            raise Stopped("the engine has stopped, so the backup was abandoned")
         return backup
 
     def close(self) -> None:
-        """Close every backup, as the engine has ended and its directory must have no readers.
-        Blocks.
-        """
+        """Close every backup, because the directory of a stopped engine must have no readers. This blocks."""
         self._over.set()
         for backup in self._open:
             backup.close()
 
     def _hold_newest(self) -> tuple[SnapshotMeta, HeldSnapshot]:
-        """Return the newest snapshot, held. Retry if it is replaced before it is held."""
+        """Hold the newest snapshot and return it. Retry if the snapshot is replaced before it is held."""
         for _ in range(_HOLDS_MAX):
             meta = self._snapshots.newest()
             if meta is None:
@@ -292,8 +290,8 @@ class BackupMaker:
 
 
 def kind_of(state_machine: StateMachine) -> str:
-    """Return the name of this kind of state: its `backup_kind`, or the application's class inside
-    wrappers of the engine.
+    """Return the name of this kind of state: the machine's `backup_kind`, or else the name of the
+    application's class.
     """
     found: object = state_machine
     while type(found).__module__.startswith("raft_engine.") and hasattr(found, "inner"):

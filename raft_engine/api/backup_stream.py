@@ -1,10 +1,12 @@
-"""A backup of the key-value store that is made while it is downloaded, in one pass over a view.
+"""A backup of the key-value store that is encoded while it is downloaded, in one pass over a view.
 
-A thread encodes a little ahead of the reader, and the bytes just behind the reader are kept, so
-that an interrupted download can continue. Nothing is written to disk, unless the reader is so slow
-that the open view lets the database's write-ahead log grow too far: the rest of the backup then
-goes into a temporary file, and the view is released. Without the space for that file, the store
-revokes the view before the disk is full, which ends the backup.
+A thread encodes a little ahead of the reader. The bytes just behind the reader are kept, so that an
+interrupted download can resume.
+
+Normally nothing is written to disk. But an open view makes the database's write-ahead log grow. If
+a slow reader lets that log grow too far, the rest of the backup goes into a temporary file, and the
+view is released. If there is no space for that file, the store revokes the view before the disk is
+full, and the backup fails.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ PART_BYTES: Final = 4 * 1024 * 1024
 """The most that one read returns."""
 AHEAD_BYTES: Final = 3 * PART_BYTES
 BEHIND_BYTES: Final = 4 * PART_BYTES
-"""What is kept in memory after and before the beginning of the latest read."""
+"""How many bytes are kept in memory ahead of and behind the start of the latest read."""
 _LOOK_EVERY_S: Final = 0.25
 _ROW_BYTES: Final = 10
 _REMEMBERED_BYTES: Final = 64
@@ -48,15 +50,20 @@ class PartGoneError(StorageError):
 
 
 class BackupStream:
-    """The bytes of a backup file, to be read in order. Thread-safe; every method may block.
+    """The bytes of a backup file, to be read in order. The class is thread-safe, and every method
+    may block.
 
     Attributes:
-        size_bytes: The size of the file; an estimate until `sha256` is known.
-        sha256: The file's checksum in hexadecimal; empty until its last byte is made.
+        size_bytes: The size of the file. It is an estimate until `sha256` is known.
+        sha256: The file's checksum in hexadecimal. It is empty until the last byte is encoded.
     """
 
     def __init__(self, description: BackupDescription, store: KeyValueStore, view: View) -> None:
-        """Begin to encode `view`, which belongs to `store`. May raise StorageError or Fatal."""
+        """Begin to encode `view`, which belongs to `store`.
+
+        Raises:
+            StorageError, Fatal: The store cannot be read.
+        """
         self.description = description
         self.is_closed = False
         self.sha256 = ""
@@ -67,7 +74,7 @@ class BackupStream:
         """The bytes in memory, with their offsets."""
         self._made_bytes = self._read_from = 0
         self._spool: IO[bytes] | None = None
-        """Has the bytes from `_spooled_from` on."""
+        """The temporary file, which holds the bytes from `_spooled_from` on."""
         self._spooled_from = 0
         self._directory = Path()
         self._failure: RaftError | None = None
@@ -75,15 +82,16 @@ class BackupStream:
         self._thread.start()
 
     def read(self, offset: int, count: int) -> bytes:
-        """Return `count` bytes from `offset`, but at most `PART_BYTES`; fewer only at the end.
+        """Return `count` bytes from `offset`, but at most `PART_BYTES`. Fewer are returned only at
+        the end.
 
         Raises:
-            PartGoneError: `offset` is far behind an earlier read, or beyond what was made.
+            PartGoneError: `offset` is far behind an earlier read, or beyond what has been encoded.
             StorageError, Fatal: The store cannot be read, or the backup is closed.
         """
         with self._changed:
             if offset > self._made_bytes or (self._pieces and offset < self._pieces[0][0]):
-                raise PartGoneError(f"byte {offset} is not kept; a stream is read in order", path=_NAME)
+                raise PartGoneError(f"byte {offset} is no longer kept, because a backup must be read in order", path=_NAME)
             end = offset + min(count, PART_BYTES)
             self._read_from = max(self._read_from, offset)
             self._changed.notify_all()
@@ -103,7 +111,7 @@ class BackupStream:
                     raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
             data = b"".join(found)
             if len(data) != min(end, self._made_bytes) - offset:
-                raise PartGoneError("another reader has gone on meanwhile", path=_NAME)
+                raise PartGoneError("another reader has already read past this part", path=_NAME)
             return data
 
     def close(self) -> None:

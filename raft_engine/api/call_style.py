@@ -23,7 +23,7 @@ class Signal(Protocol):
     def set(self) -> None: ...
 
     async def wait(self, timeout_s: float) -> bool:
-        """Return whether the flag was set in time, which may be infinite, and clear it."""
+        """Wait until the flag is set, and clear it. Return False after the timeout, which may be infinite."""
 
 
 class Style(Protocol):
@@ -39,7 +39,7 @@ class Style(Protocol):
         """Return the result of a call that was made in this style."""
 
     def run(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Return `work` as a call in this style: an awaitable, or its result."""
+        """Run `work` as a call in this style: return an awaitable, or block and return the result."""
 
     def start(self, work: Coroutine[Any, Any, Any], name: str) -> object:
         """Run `work` in the background."""

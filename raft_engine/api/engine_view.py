@@ -17,7 +17,8 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 
 
 def check_in_service(seen: RaftMetrics) -> None:
-    """Refuse an answer from the state machine that does not pass through the core, such as a stale read.
+    """Check that the state machine may answer a request that bypasses the core, such as a stale
+    read.
 
     Raises:
         Refused: The node is out of service.
@@ -27,19 +28,21 @@ def check_in_service(seen: RaftMetrics) -> None:
 
 
 class EngineView:
-    """Reads the state of an engine. Nothing here changes it."""
+    """The read-only part of `Raft`."""
 
     def __init__(self, loop: EngineLoop, watch: Watch) -> None:
         self._loop = loop
         self._watch = watch
 
     def metrics(self) -> RaftMetrics:
-        """Return the current metrics of the engine; after its end, the last ones."""
+        """Return the current metrics of the engine, or the last metrics if the engine has stopped."""
         return self._loop.watch.current()
 
     @property
     def term_and_leader(self) -> tuple[Term, NodeId | None]:
-        """The term and the known leader, far cheaper than `metrics`. Read it on the engine's loop."""
+        """The term and the known leader. This is much cheaper than `metrics`, but must be read on
+        the engine's loop.
+        """
         return self._loop.term_and_leader
 
     @property
@@ -49,7 +52,7 @@ class EngineView:
 
     @property
     def version(self) -> int:
-        """The version of the metrics; it changes with them."""
+        """A number that changes whenever the metrics change."""
         return self._watch.version
 
     async def wait_change(self, version: int, timeout_s: float) -> RaftMetrics:
@@ -72,7 +75,8 @@ class EngineView:
     def on_leader_change(self, start: LeadershipCallback, stop: LeadershipCallback) -> LeadershipWatch:
         """Call one function when this node becomes the leader, and another when it ceases to be.
 
-        Both receive the term and may be coroutine functions. Their exceptions are logged.
+        Both functions receive the term, and may be coroutine functions. Their exceptions are
+        logged.
 
         Args:
             start: Called once this node leads and has applied every write acknowledged earlier. If
@@ -86,7 +90,7 @@ class EngineView:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, according to its own state; `read_index` confirms it."""
+        """Whether this node believes that it leads. `read_index` confirms that with a quorum."""
         return self.metrics().state is ServerState.LEADER
 
     @property

@@ -1,16 +1,16 @@
-"""Applies each write of a client once, however often it is sent: a wrapper around a state machine.
+"""A wrapper around a state machine that applies each write of a client once, however often it is
+sent.
 
     machine = ExactlyOnce(Counter())
     raft = await open_raft(…, state_machine=machine)
     session = await Session.open(raft.client_write)
     await session.write(b"5")
 
-A client opens a session, whose id is the index of the entry that opened it. It numbers its writes,
-and with each one reports below which number it has received all results. The results that it may
-still request are part of the replicated state and of every snapshot. So any later leader answers a
-repeated write with its first result. A session that was dropped refuses its writes, as they might
-be repetitions.
-Source: dissertation 6.3.
+A client opens a session, whose id is the index of the entry that opened it. The client numbers its
+writes. Each write also reports the number below which the client has received all results. The
+results that the client may still request are part of the replicated state and of every snapshot, so
+any later leader answers a repeated write with the original result. Writes of a dropped session are
+refused, because they might be repetitions. Source: dissertation 6.3.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 MARK: Final = bytes.fromhex("f1a75e5510a1d3c9")
-"""Data that begins with this is for this wrapper, everything else for the wrapped machine. It is a
-constant random number, which other data begins with by chance only once in 2**64."""
+"""The prefix of data for this wrapper. All other data goes to the wrapped machine. The prefix is a
+random constant, so other data begins with it by chance only once in 2**64.
+"""
 _WRITE: Final = struct.Struct("<8sQQQ")
 _LENGTH: Final = struct.Struct("<Q")
 OPEN: Final = MARK
 """The data of the entry that opens a session."""
 SESSIONS_MAX: Final = 10_000
-"""The number of sessions that are kept; the one unused for longest is dropped first."""
+"""The number of sessions that are kept. The least recently used session is dropped first."""
 RESULTS_MAX: Final = 1024
 """The number of results kept for one session, which limits the writes that a client may have in
 progress."""
@@ -60,7 +61,8 @@ class SessionTable:
     """The replicated table of sessions and results that detects repeated writes.
 
     A state machine that keeps its state on disk uses this class instead of `ExactlyOnce`, and
-    stores it in the same transaction as its effects. The limits must be the same on every node.
+    stores the table in the same transaction as its effects. The limits must be the same on every
+    node.
 
     Args:
         sessions_max: The number of sessions to keep. The least recently used is evicted first.
@@ -82,7 +84,8 @@ class SessionTable:
             self._clients.popitem(last=False)
 
     def find(self, session: int, serial: int, floor: int) -> tuple[bool, object]:
-        """Look up the result of a write. If it has none, apply the write and call `keep`.
+        """Look up the result of a write. If there is no result yet, the caller applies the write
+        and calls `keep`.
 
         Args:
             session: The session's id.
@@ -104,7 +107,7 @@ class SessionTable:
             return True, client.results[serial]
         if len(client.results) >= self._results_max:
             return True, Expired(session)
-        # reserves the place, so that the batching of writes makes no difference
+        # Reserve the place now, so that the state does not depend on how writes are batched.
         client.results[serial] = None
         return False, None
 
@@ -175,7 +178,9 @@ class ExactlyOnce:
                 instead.
         """
         if self.inner.applied() != BEFORE_LOG:
-            raise ValueError("a state machine on disk keeps its sessions with its state: give it a SessionTable of its own")
+            raise ValueError(
+                "a state machine on disk must store the sessions with its state: use a SessionTable instead of ExactlyOnce"
+            )
         return BEFORE_LOG
 
     def may_take_long(self) -> bool:
@@ -194,7 +199,8 @@ class ExactlyOnce:
         for entry in entries:
             write = split(entry)
             if write is not None and write[:2] in unanswered:
-                # repeated within one batch: the first result is needed
+                # A write is repeated within one batch, so the result of its first copy is needed
+                # now.
                 self._give(given, unanswered, results)
             given.append(self._judge(entry, write, results, unanswered))
         self._give(given, unanswered, results)
@@ -285,12 +291,12 @@ def write_data(session: int, serial: int, floor: int, data: bytes) -> bytes:
 
 
 def split(entry: Entry) -> tuple[int, int, int, bytes] | None:
-    """Return session, number, floor and data of a numbered write; None: it is another entry."""
+    """Return the session, number, floor and data of a numbered write, or None for any other entry."""
     return split_data(entry.data) if entry.kind == EntryKind.NORMAL else None
 
 
 def split_data(data: bytes) -> tuple[int, int, int, bytes] | None:
-    """Do the same for the data of an entry."""
+    """Like `split`, for the data of an entry."""
     if len(data) < _WRITE.size or not data.startswith(MARK):
         return None
     _, session, serial, floor = _WRITE.unpack_from(data)
@@ -305,7 +311,7 @@ def _read(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -
     """Return `head` and as many chunks as are needed for `size` bytes.
 
     Raises:
-        Damaged: The chunks end before.
+        Damaged: The chunks have fewer bytes.
     """
     while len(head) < size:
         chunk = next(chunks, None)

@@ -4,11 +4,10 @@
         print("a new cluster")
     raft = await Raft.start(config, me, log=log, …)
 
-Every first member calls this with the same members before its engine starts for the first time. No
-member may ever use other members; the application is responsible for that. (`open_raft` and
-`raft-engine serve` ask all members first, and store the answer.)
-Source: openraft `raft/api/management.rs` (`initialize`);
-docs/decisions/0009-incarnations-and-bootstrap.md.
+Every initial member calls `initialize` with the same members before its engine first starts. The
+application must ensure that all nodes pass the same members. (`open_raft` and `raft-engine serve`
+ensure this themselves: they ask all members first, and store the answer.) Source: openraft
+`raft/api/management.rs` (`initialize`); docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from raft_engine.types.membership import NodeAddress, encode_membership, uniform
 def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress]) -> bool:
     """Form a new cluster by writing its first membership into an empty log.
 
-    Every first member calls this before its first `Raft.start`. Calling it again does no harm.
+    Every initial member calls this before its first `Raft.start`. Calling it again does no harm.
 
     Args:
         log: This node's log store.
         me: The id and incarnation of this node.
-        members: The first voters and their addresses. They must be identical on every node; nothing
-            checks this.
+        members: The initial voters and their addresses. They must be identical on every node, and
+            nothing checks that they are.
 
     Returns:
         True if the log was empty and the entry is durable, False if it was initialised before.

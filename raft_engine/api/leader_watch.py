@@ -1,7 +1,7 @@
 """Watches the progress and the leader of an engine.
 
-The metrics are read at most every few milliseconds. A value that changes and changes back in
-between is missed; the final value never is. Every watch ends with the engine.
+The metrics are read at most every few milliseconds. A value that changes and changes back between
+two readings is missed, but the final value is always seen. Every watch stops with the engine.
 Source: openraft `raft/mod.rs` (`watch_*_progress`, `on_cluster_leader_change`, `on_leader_change`).
 """
 
@@ -98,11 +98,9 @@ def _pointer(watch: Watch, name: str, read: Callable[[RaftMetrics], LogId]) -> P
 
 
 async def _changes(watch: Watch, key: Callable[[RaftMetrics], object]) -> AsyncIterator[RaftMetrics]:
-    """Yield the current metrics, and new ones each time `key` of them changes, until the engine
-    ends.
-    """
-    # The version is read first: an engine in another thread may change between the two, and a
-    # version that is later than the metrics would hide that change.
+    """Yield the current metrics, and new metrics whenever `key(metrics)` changes, until the engine stops."""
+    # Read the version first. An engine in another thread may change between the two reads, and a
+    # version that is newer than the metrics would hide that change.
     version, metrics = watch.version, watch.current()
     yield metrics
     last = key(metrics)
@@ -130,8 +128,8 @@ class LeaderChange(msgspec.Struct, frozen=True):
 
 
 async def leader_changes(watch: Watch) -> AsyncIterator[LeaderChange]:
-    """Yield the current leader, and every change of it. The last one, when the engine ends, is
-    None.
+    """Yield the current leader, and every change of leader. When the engine stops, the last leader
+    is None.
     """
 
     def leads(metrics: RaftMetrics) -> LeaderChange:
@@ -145,8 +143,8 @@ LeadershipCallback = Callable[[Term], Awaitable[None] | None]
 
 
 def leads_since(metrics: RaftMetrics) -> Term | None:
-    """Return the term that this node leads, once everything acknowledged in earlier terms is
-    applied here; otherwise None.
+    """Return the term in which this node leads, or None. The result is None until all writes of
+    earlier terms are applied here.
     """
     is_ready = metrics.state is ServerState.LEADER and metrics.applied.term == metrics.term
     return metrics.term if is_ready else None
@@ -182,7 +180,7 @@ class LeadershipWatch:
             await _call(self._stop, term)
         if now is not None and self._leading is None:
             self._leading = now, asyncio.create_task(_call(self._start, now), name=f"raft-leading-{now}")
-            # lets a callback that does not wait finish before the next change
+            # Let a callback that never awaits finish before the next change.
             await asyncio.sleep(0)
 
 

@@ -1,8 +1,8 @@
 """A write in progress, which can be awaited until it is committed and until it is applied.
 
 Committed means durable on a quorum: the write will be applied on every node, whatever fails now.
-Applied gives the result of the state machine. Waiting is optional.
-Source: openraft `client_write` with a two-shot responder, `client_write_ff`.
+Applied means that the state machine's result is known. Waiting is optional. Source: openraft
+`client_write` with a two-shot responder, `client_write_ff`.
 """
 
 from __future__ import annotations
@@ -82,16 +82,16 @@ class PendingWrite:
 
 
 def not_taken(timeout_s: float | None) -> Refusal:
-    """Return the refusal of a write whose time was up before it was appended."""
+    """Return the refusal of a write that timed out before it was appended."""
     detail = f"the write could not be appended within {timeout_s or 0:g} s; nothing was accepted"
     return Refusal(RefusalCode.OVERLOADED, detail, hint="try again later")
 
 
 def timed_out(timeout_s: float | None, cause: str = "") -> Refusal:
-    """Return the refusal of a request whose time was up before an answer came.
+    """Return the refusal of a request that timed out before its answer came.
 
     Args:
-        cause: as from `missing_quorum`.
+        cause: A result of `missing_quorum`.
     """
     within = f" within {round(timeout_s, 2):g} s" if timeout_s is not None else ""
     because = f": {cause}" if cause else ""
@@ -100,10 +100,10 @@ def timed_out(timeout_s: float | None, cause: str = "") -> Refusal:
 
 
 def missing_quorum(seen: RaftMetrics) -> str:
-    """Return why nothing can be committed at present; empty: no reason is known."""
+    """Return why nothing can be committed at present, or an empty string if no reason is known."""
     voters = ", ".join(map(str, seen.membership.membership.voter_ids()))
     if any(alarm.code == "no_quorum" for alarm in seen.alarms):
         return f"node {seen.me.node_id} leads, but no quorum of the voters {voters} answers it"
     if seen.leader is None and voters:
-        return f"there is no leader, which takes a quorum of the voters {voters}"
+        return f"there is no leader, and electing one needs a quorum of the voters {voters}"
     return ""

@@ -1,10 +1,9 @@
 """The engine's interface for applications: start, write, read, watch, stop.
 
-`writes.py` has the writes, `engine_view.py` the metrics and waits. These modules only pass requests
-to the engine and return the answers; the rules are in the core.
-Coroutines may be awaited on any event loop; call other methods on the one on which the engine was
-started.
-Source: openraft `raft/mod.rs`.
+`writes.py` has the writes, and `engine_view.py` has the metrics and waits. These modules only pass
+requests to the engine and return the answers. The rules are in the core. Coroutines may be awaited
+on any event loop. Other methods must be called on the loop on which the engine was started. Source:
+openraft `raft/mod.rs`.
 """
 
 from __future__ import annotations
@@ -72,7 +71,7 @@ class Raft(Writes, EngineView):
     """
 
     def __init__(self, running: RunningEngine, watch: Watch | None = None) -> None:
-        """Create the interface of an engine. `watch` replaces the engine's own, for a handle that outlasts the engine."""
+        """Create the interface of an engine. A handle that outlasts the engine passes its own `watch`."""
         self._use(running)
         EngineView.__init__(self, running.loop, watch or running.loop.watch)
         self.state_machine = running.state_machine
@@ -170,7 +169,7 @@ class Raft(Writes, EngineView):
     async def read_index(self, *, lease: bool = False, timeout_s: float = 5) -> LogIndex:
         """Wait until a read of the local state machine is linearizable.
 
-        It works on followers and learners too, which ask the leader for its commit index.
+        This also works on followers and learners, which ask the leader for its commit index.
 
         Args:
             lease: Rely on the leader's lease instead of asking a quorum. This saves a round trip,
@@ -261,9 +260,9 @@ class Raft(Writes, EngineView):
     ) -> TriggerOutcome:
         """Add, remove, promote or demote members, by joint consensus.
 
-        New nodes that are to become voters take two changes: they are added as learners, and
-        promoted when they have caught up, provided that the membership has not changed meanwhile.
-        Such a request is refused without `blocking`.
+        A new node that is to become a voter takes two changes. It is added as a learner, and is
+        promoted when it has caught up, provided that the membership has not changed meanwhile. Such
+        a request is refused unless `blocking` is set.
 
         Args:
             voters: The complete new set of voters, each a member or in `add_learners`. None keeps
@@ -328,7 +327,8 @@ class Raft(Writes, EngineView):
         """Cancel the callback of the request with this `ticket`, and the write if possible.
 
         Returns:
-            True if it is a write that had not been appended; it never will be.
+            True if the request is a write that had not been appended yet. It will never be
+                appended.
         """
         return self._loop.withdraw(ticket)
 
@@ -340,8 +340,8 @@ class Raft(Writes, EngineView):
         The chunks are read and verified during iteration, so iterate in a thread. The iterator
         raises `StorageError` if a newer snapshot replaces this one. To keep a copy, use `backup`.
 
-        If the newest snapshot is a point of a `DurableStateMachine`, the result is a snapshot of the
-        present state, which covers the point. Its `size_bytes` is an estimate.
+        If the newest snapshot is a checkpoint (a point) of a `DurableStateMachine`, the result is a
+        snapshot of the current state, which covers the checkpoint. Its `size_bytes` is an estimate.
         """
         meta = self._running.snapshots.newest()
         if meta is not None and meta.is_point:
@@ -352,8 +352,8 @@ class Raft(Writes, EngineView):
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:
         """Create a verified backup with every write that was acknowledged before the call.
 
-        Any node can create one. It takes as long as a snapshot, and a few seconds more for a large
-        state.
+        Any node can create a backup. It takes as long as a snapshot, plus the time to verify that
+        snapshot.
 
         Args:
             stale: Back up what this node has applied, without asking a quorum.
@@ -386,13 +386,15 @@ class Raft(Writes, EngineView):
                     cover=lambda: self.trigger.snapshot(wait_s=SNAPSHOT_WAIT_S),
                 )
         except TimeoutError:
-            detail = f"there was no complete backup within {timeout_s:g} s"
+            detail = f"the backup was not finished within {timeout_s:g} s"
             raise Refused(Refusal(RefusalCode.TIMED_OUT, detail, hint="allow more time; nothing was changed")) from None
 
     async def _stream_backup(
         self, store: KeyValueStore, *, stale: bool, backup_id: str, skip_damaged: bool = False
     ) -> BackupStream:
-        """As `backup`, in one pass over `store`, this engine's state machine. For the endpoint."""
+        """Like `backup`, but in one pass over `store`, this engine's state machine. The HTTP API
+        uses this.
+        """
 
         async def membership_after(log_id: LogId) -> StoredMembership:
             return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
@@ -404,7 +406,7 @@ class Raft(Writes, EngineView):
         )
 
     def _check_trusted(self) -> None:
-        """Refuse even a stale backup of a state that may be wrong although it passes its checks."""
+        """Refuse every backup, even a stale one, if the state may be wrong although its checksums match."""
         if self._loop.damage is not None and self._loop.damage.fitness is Fitness.UNTRUSTED:
             check_in_service(self.metrics())
 
@@ -446,7 +448,7 @@ class Raft(Writes, EngineView):
 
     @property
     def is_rolled_back(self) -> bool:
-        """Whether the engine ended because it runs on an older copy of its disk or memory."""
+        """Whether the engine stopped because it runs on an older copy of its disk or memory."""
         return isinstance(self._loop.fatal, RolledBack)
 
     @property
@@ -486,7 +488,7 @@ class Raft(Writes, EngineView):
         await asyncio.shield(self._running.closing)
 
     def fail(self, error: RaftError) -> None:
-        """Stop the engine because of a storage `error`. It acknowledges nothing more."""
+        """Stop the engine because of a storage `error`. The engine acknowledges nothing more."""
         self._loop.fail(error)
 
     def owns(self, close: Callable[[], None]) -> None:
@@ -494,8 +496,9 @@ class Raft(Writes, EngineView):
         self._running.owned.append(close)
 
     def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
-        """Call `record` on the engine's loop with the name and the facts of each election and each
-        change of members. It must not block.
+        """Call `record` with the name and details of each election and each membership change.
+
+        `record` runs on the engine's loop, and must not block.
         """
         self._loop.record_with(record)
 

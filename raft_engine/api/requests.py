@@ -1,5 +1,5 @@
-"""How `Raft` asks the engine: submit a request, await its outcome from any event loop, raise the
-exception for a refusal.
+"""Submits a request to the engine, awaits its outcome from any event loop, and raises the exception
+for a refusal.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, Refusal, RefusalCode
 
 ANSWER_GRACE_S = 1.0
-"""The core ends a wait with its ticks. The runtime ends it this much later, in case the ticks are
-off."""
+"""The core times out a wait on its own ticks. In case ticks are disabled, the runtime times it out
+this much later.
+"""
 
 
 class Requests:
@@ -35,7 +36,7 @@ class Requests:
     async def _ask(
         self, event: Callable[[Ticket], Event], wait_s: float, as_error: Callable[[Refusal], RaftError]
     ) -> Outcome:
-        """Return the outcome of a request. Raises the exception for a refusal."""
+        """Return the outcome of a request, or raise the exception for its refusal."""
         return await self._wait_for(lambda done: self._loop.request(event, done), wait_s, as_error)
 
     async def _wait_for(
@@ -60,7 +61,7 @@ class Requests:
         return outcome
 
     def _give_up(self, ticket: Ticket, timeout_s: float | None) -> Refusal:
-        """Return the outcome of a request whose time is up."""
+        """Return the outcome of a request that has timed out."""
         return not_taken(timeout_s) if self._loop.withdraw(ticket) else timed_out(timeout_s, self.why_not_committed())
 
     def _error(self, refusal: Refusal, as_error: Callable[[Refusal], RaftError]) -> RaftError:

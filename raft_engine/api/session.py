@@ -1,10 +1,10 @@
-"""A client whose writes are applied once: it numbers them, and repeats each until it is answered.
+"""A client whose writes are applied once. It numbers its writes, and retries each until it is
+answered.
 
 The application chooses how a write reaches the leader: `send` may be `raft.client_write` of this
-process's node, or a call to the leader's process. A repetition has the same data, so it may go to
-any node. A `send` that can reach several nodes should turn the end of one of them (`Fatal`) into
-`OutcomeUnknown`, as `Fatal` ends the attempts.
-Source: dissertation 6.3; api/exactly_once.py is the counterpart.
+process's node, or a call to the leader's process. A retry has the same data, so it may go to any
+node. `Fatal` ends the retries, so a `send` that can reach several nodes should turn `Fatal` of one
+node into `OutcomeUnknown`. Source: dissertation 6.3; api/exactly_once.py is the counterpart.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 RETRY_S = 0.05
 """The delay between two attempts: a fraction of an election."""
 ATTEMPT_S = 1.0
-"""How long the first attempt waits for an answer; each further one waits twice as long. A leader
-that was suspended or cut off never answers, and the next one is elected within a second."""
+"""How long the first attempt waits for an answer. Each further attempt waits twice as long. A
+leader that was suspended or cut off never answers, and its successor is elected within a second.
+"""
 
 T = TypeVar("T")
 Send = Callable[[bytes], Awaitable[WriteOutcome]]
 SendWithin = Callable[[bytes, float], Awaitable[WriteOutcome]]
-"""Sends data within some seconds. Afterwards it says whether a leader may have accepted it."""
+"""Sends data with a time limit in seconds. After a timeout, its exception says whether a leader may
+have accepted the data.
+"""
 
 
 class Session:
@@ -124,9 +127,9 @@ class Session:
             return outcome
         detail = f"session {self.id} or its write {serial} is no longer known"
         if may_be_repeated:
-            hint = "read before you retry, in a new session"
+            hint = "read the state, and retry in a new session if the write is missing"
             raise OutcomeUnknown(
-                Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{detail}; it may have been applied before", hint=hint)
+                Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{detail}; an earlier attempt may have been applied", hint=hint)
             )
         raise SessionExpired(f"{detail}; the write was not applied")
 
@@ -134,8 +137,11 @@ class Session:
 async def until_answered(
     send: Callable[[bytes, float], Awaitable[T]], data: bytes, timeout_s: float, cause: Callable[[], str], style: Style
 ) -> tuple[T, bool]:
-    """Return the answer, and whether an earlier attempt may have been applied. When the time is up,
-    raise the last refusal, or the last `OutcomeUnknown` if there was one.
+    """Retry `send` until it is answered. Return the answer, and whether an earlier attempt may have
+    been applied.
+
+    After the timeout, raise the last `OutcomeUnknown` if there was one, and otherwise the last
+    refusal.
     """
     now = style.now
     deadline = now() + timeout_s

@@ -163,8 +163,8 @@ class Trigger:
     ) -> TriggerOutcome:
         """Allow a member to return once with a shorter log than it has acknowledged.
 
-        Without this permission the leader excludes such a node from every quorum. Run
-        `Raft.barrier` before the node is wiped, so that no acknowledged write depends on it.
+        Without this permission, the leader excludes such a node from every quorum. Run
+        `Raft.barrier` before the node is wiped, so that no acknowledged write depends on that node.
 
         Args:
             to: The id of the member.

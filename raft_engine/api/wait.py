@@ -25,8 +25,8 @@ MetricName = Literal["term", "last_log", "committed", "applied", "snapshot", "pu
 class Wait:
     """Conditions to wait for, returned by `Raft.wait`: `await raft.wait(timeout_s=5).leader()`.
 
-    Every method returns the metrics in which its condition holds, and raises the errors of
-    `metrics`.
+    Every method returns the metrics in which its condition holds, and raises the same errors as the
+    method `metrics`.
     """
 
     def __init__(self, watch: Watch, timeout_s: float) -> None:
@@ -54,7 +54,7 @@ class Wait:
             if predicate(metrics):
                 return metrics
             if metrics.state is ServerState.SHUTDOWN:
-                raise Stopped(f"the engine ended while waiting for {what}: {metrics.fatal or 'shut down'}")
+                raise Stopped(f"the engine stopped while waiting for {what}: {metrics.fatal or 'shut down'}")
             left_s = deadline - asyncio.get_running_loop().time()
             if left_s <= 0:
                 raise WaitTimeout(f"not within {self._timeout_s:g} s: {what}; last seen: {describe(metrics)}")
@@ -92,7 +92,9 @@ class Wait:
         return await self.metrics(lambda seen: seen.term >= term, f"term >= {term}")
 
     async def recovered(self) -> RaftMetrics:
-        """Return once this node has applied all that a leader committed, after a restart or a wipe."""
+        """Return once this node has applied everything that a leader has committed. Use it after a
+        restart or a wipe.
+        """
         need: int | None = None
 
         def holds(seen: RaftMetrics) -> bool:

@@ -26,7 +26,7 @@ class Writes(Requests):
         self._thread = self._home.thread
         self._check = check_of(state_machine)
         self._write_unchecked = loop.write_from_loop
-        """For the endpoint of the key-value store, which has checked the data itself."""
+        """A write without `check`, for the routes of the key-value store, which check the data themselves."""
 
     def submit_write(self, data: bytes, done: WriteDone) -> Ticket:
         """Begin a write and report its result to a callback, without a future or a task.
@@ -74,7 +74,8 @@ class Writes(Requests):
         return self.submit_write(data, announce)
 
     def submit_marker(self, marker: bytes, done: WriteDone) -> Ticket:
-        """Begin to write a blank entry with a marker, which applications do not take for a command.
+        """Begin to write a blank entry with a marker. State machines do not treat such an entry as
+        a command.
 
         Args:
             marker: The data of the entry.
@@ -207,8 +208,8 @@ class Writes(Requests):
     def client_write_ff(self, data: bytes) -> None:
         """Write a command and never learn the result ("fire and forget").
 
-        It is committed if this node is the leader and remains so; otherwise it may be lost
-        silently.
+        The command is committed if this node is the leader and remains the leader. Otherwise it may
+        be lost silently.
 
         Args:
             data: The command for the state machine.
@@ -283,7 +284,7 @@ class Writes(Requests):
 
 
 def _resolve_on(loop: asyncio.AbstractEventLoop, future: asyncio.Future[Outcome]) -> Done:
-    """Return a callable for another thread that gives its outcome to a future of `loop`."""
+    """Return a function that another thread calls to set the result of a future of `loop`."""
 
     def done(outcome: Outcome) -> None:
         loop.call_soon_threadsafe(lambda: resolve(future)(outcome))

@@ -1,3 +1,3 @@
-"""Parsers of user input for both programs: text, paths, numbers, durations. Imports nothing else of
-the engine.
+"""Code that both programs share, such as parsers of text, paths, numbers and durations. It imports
+nothing else from the engine.
 """

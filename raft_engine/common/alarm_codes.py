@@ -8,7 +8,9 @@ from typing import Final
 ACCEPTED_ALARMS: Final = frozenset(
     {"insecure_plaintext", "insecure_anyone", "tls_not_required", "expired_accepted", "tokens_exposed", "settings_exposed"}
 )
-"""Alarms about a risk that the operator has accepted in node.toml or in the modes of its files. They do not degrade health."""
+"""Alarms about a risk that the operator has accepted, in node.toml or by the modes of files. These
+alarms do not degrade health.
+"""
 STEP_ALARMS: Final = frozenset({"node_reverted", "not_admitted", "not_added", "removed"})
 """Alarms that the steps of a runbook raise on the nodes that the run works on."""
 _EXCLUDING_ALARMS: Final = frozenset({"older_copy", "copied_directory", "displaced", "superseded"})

@@ -1,5 +1,5 @@
-"""The record of the last backup: one key in the cluster, written by `raftctl backup save`, read by
-nodes and by raftctl.
+"""The record of the last backup: one key in the cluster, which `raftctl backup save` writes and
+which nodes and raftctl read.
 """
 
 from __future__ import annotations
@@ -22,9 +22,12 @@ class RecordedLogId(msgspec.Struct, frozen=True, order=True):
 
 
 class BackupRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """`path` is where it was saved on `host`, or `standard input`; `taken_at` is RFC 3339.
+    """The record of a backup.
 
-    `cluster_id`: "" in records of earlier versions.
+    Attributes:
+        path: Where the backup was saved on `host`, or `standard input`.
+        taken_at: The time of the backup, in RFC 3339.
+        cluster_id: Empty in records of earlier versions.
     """
 
     taken_at: str
@@ -36,8 +39,8 @@ class BackupRecord(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str = ""
 
     def is_of(self, cluster_id: str) -> bool:
-        """Return whether it is a backup of this cluster. A cluster made from the state of another
-        one inherits the record of that one.
+        """Return whether this is a backup of the given cluster. A restored or recovered cluster
+        inherits its predecessor's record.
         """
         return self.cluster_id in {"", cluster_id}
 
@@ -57,7 +60,7 @@ def decode_record(data: bytes) -> BackupRecord:
     """Return the record in the key's value.
 
     Raises:
-        ValueError: The value is no record; any client can write the key.
+        ValueError: The value is not a record. Any client can write the key.
     """
     try:
         record = _decode(data)

@@ -1,8 +1,8 @@
-"""The path from a certificate to the authority that is trusted, and what its dates mean.
+"""The path from a certificate to its trusted CA, and what the dates on that path mean.
 
-A certificate works only while every certificate on its path is valid, and others in the same files
-do not matter. Metrics, alarms, reloads and messages all judge certificates here.
-Source: RFC 5280 6.1; the order of the search is that of OpenSSL.
+A certificate works only while every certificate on its path is valid. Other certificates in the
+same files do not matter. Metrics, alarms, reloads and messages all use this module to judge
+certificates. Source: RFC 5280 6.1; the order of the search is that of OpenSSL.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from raft_engine.common.certificates import Certificate, has_signed
 
 
 class CertificatePath(msgspec.Struct, frozen=True):
-    """A certificate and those that vouch for it."""
+    """A certificate, with the intermediate certificates and the CA that vouch for it."""
 
     own: Certificate
     intermediates: tuple[Certificate, ...] = ()
-    """Those that are sent with it."""
+    """The intermediate certificates that are sent with `own`."""
     authority: Certificate | None = None
-    """The trusted one; None: it is not among the known authorities, or it is `own` itself."""
+    """The trusted CA. None if the issuer is not among the known CAs, or if `own` is itself the CA."""
 
     @property
     def certificates(self) -> tuple[Certificate, ...]:
@@ -42,18 +42,18 @@ class CertificatePath(msgspec.Struct, frozen=True):
         """Return what messages call a certificate of this path."""
         if one is self.own:
             return "the certificate"
-        return f"the {'authority' if one is self.authority else 'intermediate certificate'} {one.subject}".rstrip()
+        return f"the {'CA' if one is self.authority else 'intermediate certificate'} {one.subject}".rstrip()
 
 
 def path_in_use(chain: Sequence[Certificate], authorities: Sequence[Certificate], now: float) -> CertificatePath:
     """Return the path that a handshake at the time `now` uses.
 
-    It ends at the first trusted authority, even if `chain` goes on. Of an authority that was renewed
-    with the same key, the certificate that is valid longest counts.
+    The path ends at the first trusted CA, even if `chain` continues. If a CA was renewed with the
+    same key, the certificate that is valid longest is used.
 
     Args:
-        chain: A certificate, then its intermediates in any order.
-        authorities: The trusted ones.
+        chain: A certificate, followed by its intermediates in any order.
+        authorities: The trusted CAs.
     """
     path, unused = [chain[0]], list(chain[1:])
     while chain[0] not in authorities:

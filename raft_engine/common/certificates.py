@@ -1,7 +1,8 @@
-"""The parts of an X.509 certificate that messages and alarms need: names, dates, purposes.
+"""The parts of an X.509 certificate that messages and alarms need: names, dates and purposes.
 
-OpenSSL decides whether a certificate is trusted. This module only describes it, also when OpenSSL
-has refused it. `cryptography` parses it, and is imported only then: most commands never need it.
+OpenSSL decides whether a certificate is trusted. This module only describes a certificate, even one
+that OpenSSL has refused. `cryptography` does the parsing, and is imported on first use because most
+commands never need it.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Certificate(msgspec.Struct, frozen=True):
     not_before: float
     not_after: float
     purposes: tuple[str, ...]
-    """`serverAuth`, `clientAuth`; empty: not limited."""
+    """`serverAuth`, `clientAuth` or both. Empty means that the use is not limited."""
     is_authority: bool
     fingerprint: str
     """`sha256:` and 64 hex digits."""
@@ -57,8 +58,8 @@ class Certificate(msgspec.Struct, frozen=True):
         return self.not_before <= now < self.not_after
 
     def covers(self, host: str) -> bool:
-        """Return whether clients accept the certificate for a host. As in OpenSSL, a wildcard stands
-        for one label, and needs two after it.
+        """Return whether clients accept the certificate for a host. As in OpenSSL, a wildcard
+        stands for one label, and needs two labels after it.
         """
         try:
             return str(ipaddress.ip_address(host)) in self.addresses
@@ -72,8 +73,8 @@ class Certificate(msgspec.Struct, frozen=True):
 
 
 def renewal_due(not_before: float, not_after: float) -> float:
-    """Return when a certificate should be renewed: before the last quarter of its validity, or its
-    last 30 days if that is later.
+    """Return when a certificate should be renewed: after three quarters of its lifetime, or 30 days
+    before it expires if that is later.
     """
     return not_after - min((not_after - not_before) / 4, _RENEWED_BEFORE_S)
 
@@ -81,7 +82,8 @@ def renewal_due(not_before: float, not_after: float) -> float:
 def read_certificates(pem: bytes) -> tuple[Certificate, ...]:
     """Return the certificates of a PEM file.
 
-    Raises: ValueError: one of them is damaged.
+    Raises:
+        ValueError: One of the certificates is damaged.
     """
     return tuple(map(read_certificate, certificates_in(pem)))
 
@@ -89,7 +91,8 @@ def read_certificates(pem: bytes) -> tuple[Certificate, ...]:
 def read_certificate(der: bytes) -> Certificate:
     """Return the description of one certificate.
 
-    Raises: ValueError: it is damaged.
+    Raises:
+        ValueError: The certificate is damaged.
     """
     from cryptography import x509
 
@@ -113,7 +116,7 @@ def has_signed(issuer: Certificate, certificate: Certificate) -> bool:
 
 @functools.lru_cache(maxsize=256)
 def _has_signed(issuer: bytes, certificate: bytes) -> bool:
-    """Cached, as every status and scrape asks."""
+    """Check a signature. The result is cached, because every status request and every scrape needs it."""
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
     signer, signed = _parsed(issuer), _parsed(certificate)
@@ -134,14 +137,18 @@ def utc(seconds: float) -> str:
 
 
 def seconds(time_utc: str) -> float:
-    """Return what `utc` wrote as seconds since 1970. Raises: ValueError."""
+    """Convert a result of `utc` to seconds since 1970.
+
+    Raises:
+        ValueError: The text is not such a time.
+    """
     return float(calendar.timegm(time.strptime(time_utc, _UTC)))
 
 
 def _parsed(der: bytes) -> x509.Certificate:
     from cryptography import x509
 
-    # Some public authorities have the serial number 0, and users cannot change that.
+    # Some public CAs have the serial number 0, and users cannot change that.
     warnings.filterwarnings("ignore", "Parsed a (negative )?serial number", module=__name__)
     return x509.load_der_x509_certificate(der)
 

@@ -14,16 +14,22 @@ from typing import Final
 
 WRITE_BEHIND_BYTES: Final = 2 * 1024 * 1024
 """A growing file is passed to the disk in steps of this size. A sync of the log waits for earlier
-writes: 3 to 7 ms for 4 MiB, measured, and hundreds for a whole snapshot."""
+writes, which was measured at 3 to 7 ms for 4 MiB and at hundreds of milliseconds for a whole
+snapshot.
+"""
 _WAIT_BEFORE_AND_WRITE: Final = 1 | 2
 """Source: sync_file_range(2)."""
 _ACCESS_LIST: Final = "system.posix_acl_access"
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP})
-"""What some network file systems answer, which write without being asked or cannot say when."""
+"""The errors with which some network file systems answer a sync that they do not support."""
 
 
 def sync(descriptor: int) -> None:
-    """Wait until the file is on the disk, where the file system supports that. May raise OSError."""
+    """Wait until the file is on the disk, where the file system supports that.
+
+    Raises:
+        OSError: The sync failed.
+    """
     try:
         os.fsync(descriptor)
     except OSError as error:
@@ -34,8 +40,11 @@ def sync(descriptor: int) -> None:
 def write_behind(descriptor: int) -> None:
     """Wait for the previous step of a growing file, and begin to write the rest to the disk.
 
-    Nothing is durable before `sync`, which then has little left to do. Where the system cannot do
-    this, the file is synced. May raise OSError.
+    Nothing is durable before `sync`, which then has little left to do. If the system has no such
+    call, the file is synced instead.
+
+    Raises:
+        OSError: The write failed.
     """
     sync_file_range = _sync_file_range()
     if sync_file_range is None:
@@ -58,7 +67,8 @@ def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
 def sync_directory(path: Path) -> None:
     """Wait until new, renamed and removed names in the directory are on the disk.
 
-    May raise OSError.
+    Raises:
+        OSError: The directory cannot be opened or synced.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -71,7 +81,8 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
     """Give an open new file the owner, group, mode and access control list of the file that it will replace.
 
     Returns:
-        False if this user may not give the file that owner. True also if there is no regular file to replace.
+        False if this user may not give the file that owner. Otherwise True, even if there is no
+            regular file to replace.
 
     Raises:
         OSError: A system call failed.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 Stamp = tuple[int, int, int, int] | None
-"""None: there is no such file."""
+"""What identifies one version of a file. None means that the file does not exist."""
 
 
 def stamp_of(path: Path | None) -> Stamp:
-    """Return what differs when the file behind `path`, also behind a link, is another."""
+    """Return a value that changes when the file at `path` is changed or replaced. Links are followed."""
     try:
         found = path.stat() if path is not None else None
     except OSError:

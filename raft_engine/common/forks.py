@@ -1,8 +1,8 @@
 """What a forked child must not share with its parent.
 
 A child that outlives its parent would keep the data directory locked and the ports bound, and peers
-would not learn that their connections have ended. A child that used its parent's session or name
-would have its writes taken for repetitions.
+would not learn that their connections are closed. If a child used its parent's session or name, the
+child's writes would be mistaken for retries.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 _files: dict[int, os.stat_result] = {}
-"""Descriptor -> its file. Nothing is removed: a number that was reused stands for another file."""
+"""The file of each descriptor. No item is ever removed, because a reused descriptor is recognised
+by its different file.
+"""
 _ancestors: list[int] = []
-"""Its length distinguishes this process from an ancestor whose id it has got."""
+"""The length of this list distinguishes this process from an ancestor that had the same process id."""
 
 
 class PerProcess(Generic[T]):
@@ -26,7 +28,9 @@ class PerProcess(Generic[T]):
     def __init__(self, create: Callable[[], T]) -> None:
         self._create = create
         self._values: dict[tuple[int, int], T] = {}
-        """Those of ancestors are kept, as their finalizers would act on shared sockets."""
+        """Values inherited through a fork are never dropped, because their finalizers would close
+        the parent's sockets.
+        """
 
     def get(self) -> T:
         process = os.getpid(), len(_ancestors)
@@ -42,8 +46,8 @@ def close_in_children(descriptor: int) -> None:
 
 
 def _close_inherited() -> None:
-    """Replace the files by /dev/null. The numbers stay taken, as the objects that own them are
-    still there and close them later.
+    """Replace the inherited files by /dev/null. The descriptors stay in use, because the objects
+    that own them still exist and will close them.
     """
     if not _files:
         return

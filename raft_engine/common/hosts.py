@@ -7,11 +7,13 @@ from urllib.parse import urlsplit
 
 
 def host_named(text: str) -> str:
-    """Return the host as clients send it: without scheme, port and path, in lower case, umlauts as
-    `xn--…`, IPv6 in brackets.
+    """Return the host as clients send it.
+
+    The result has no scheme, port or path, and is in lower case. Non-ASCII letters become `xn--…`,
+    and an IPv6 address is in brackets.
 
     Raises:
-        ValueError: It is not exactly one host.
+        ValueError: The text is not exactly one host.
     """
     written = text.strip()
     if "*" in written:

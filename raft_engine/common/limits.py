@@ -11,4 +11,4 @@ QUORUM_SILENT_MS_MAX: Final = 2000.0
 timeout.
 """
 BULK_RESERVE_BYTES: Final = 32 * 1024 * 1024
-"""The disk space that a transfer, a backup or a digest leaves to the log: two of its segments."""
+"""The disk space that a transfer, a backup or a digest must leave free for the log: two log segments."""

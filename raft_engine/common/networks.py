@@ -1,4 +1,4 @@
-"""Addresses as the clients behind them can choose them."""
+"""Groups client addresses by the network that one client controls."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from functools import lru_cache
 
 @lru_cache(maxsize=1024)
 def network_of(client: str) -> str:
-    """Return the part of an address that one client can choose from: of IPv6 the /64."""
+    """Return the network from which one client can pick addresses: the /64 for IPv6, otherwise the
+    address itself.
+    """
     try:
         address = ipaddress.ip_address(client.partition("%")[0])
     except ValueError:

@@ -1,10 +1,10 @@
-"""The pace of long work in a thread: snapshots, digests, backups, scans and deletions.
+"""Paces long work in a thread: snapshots, digests, backups, scans and deletions.
 
-Such work competes with clients for the interpreter's lock, the processors and the disk. It runs at
-full speed while no engine of this process serves anyone, as on an idle node, on one that is being
-restored, and in a program without an engine. Otherwise it pauses after each step: longer while the
-engines report delays, and shorter while they report none.
-Source: CockroachDB paces its backups by the measured delay of its scheduler.
+Such work competes with clients for the GIL, the CPUs and the disk. The work runs at full speed
+while no engine of this process serves clients, for example on an idle node, during a restore, or in
+a program without an engine. Otherwise the work pauses after each step. The pauses grow while the
+engines report delays, and shrink while they report none. Source: CockroachDB paces its backups by
+the measured delay of its scheduler.
 """
 
 from __future__ import annotations
@@ -17,23 +17,26 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 IDLE_AFTER_S: Final = 0.05
-"""The time without a write or a read after which nobody is assumed to wait."""
+"""After this time without a write or a read, the node counts as idle."""
 DELAY_S: Final = 0.004
 """A timer or a sync that is later than this counts as delayed. Timers are exact to 1 ms."""
 STEP_MIN_S: Final = 0.001
-"""Shorter steps are added up, as a pause has a cost of its own."""
+"""Shorter steps are added up, because a pause has its own cost."""
 PAUSE_MAX_S: Final = 0.05
 FACTOR_MIN: Final = 0.25
 FACTOR_MAX: Final = 9.0
 """The pause in multiples of the step's duration: the work gets at least a tenth of the time."""
 _RECOVERY: Final = 0.9
-"""A delay doubles the factor; a report without one multiplies it by this."""
+"""A reported delay doubles the pause factor. A report without a delay multiplies the factor by this
+number.
+"""
 
 
 class Demand:
     """How much the clients of this process need the machine, according to its engines.
 
-    It needs no lock: of two concurrent reports one may be lost, and the next follows in a moment.
+    The class needs no lock. One of two concurrent reports may be lost, but the next report follows
+    in a moment.
     """
 
     def __init__(self) -> None:
@@ -53,19 +56,22 @@ class Demand:
 
     @property
     def factor(self) -> float:
-        """The pause that a step needs now, in multiples of its duration; 0 if nobody waits."""
+        """The pause that a step needs now, as a multiple of the step's duration. It is 0 if no
+        clients are being served.
+        """
         return self._factor if time.monotonic() < self._until else 0.0
 
 
 DEMAND: Final = Demand()
-"""One for the process, as all its engines share the interpreter's lock."""
+"""One object for the whole process, because all engines of a process share the GIL."""
 
 
 class Pacer:
-    """Paces one piece of work. Used by one thread at a time.
+    """Paces one piece of work. Only one thread may use it at a time.
 
     Args:
-        hurry: While it is set there are no pauses, for example because a caller waits for the end.
+        hurry: While this event is set there are no pauses, for example because a caller waits for
+            the work.
     """
 
     def __init__(self, hurry: threading.Event | None = None) -> None:

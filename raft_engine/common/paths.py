@@ -11,12 +11,12 @@ _VARIABLE: Final = re.compile(r"\$(?:\{([A-Za-z_]\w*)\}|([A-Za-z_]\w*))")
 
 
 def expand(text: str, base: Path | None = None) -> Path:
-    """Return the path that `text` means; a relative one is relative to `base`.
+    """Return the path that `text` means. A relative path is relative to `base`.
 
     A path that exists literally is used unchanged.
 
     Raises:
-        ValueError: It is empty, or names a user or variable that does not exist.
+        ValueError: The text is empty, or names a user or variable that does not exist.
     """
     written = text.strip()
     if not written:

@@ -1,4 +1,5 @@
-"""Finds the certificates in a file as programs and editors write it, or says what it holds instead.
+"""Finds the certificates in a file as programs and editors write it, or says what the file holds
+instead.
 
 Source: RFC 7468.
 """
@@ -27,7 +28,7 @@ def certificates_in(data: bytes) -> tuple[bytes, ...]:
     accepted.
 
     Raises:
-        ValueError: One of them is damaged.
+        ValueError: One of the certificates is damaged.
     """
     if data.startswith(_UTF_16):
         data = data.decode("utf-16", "replace").encode()
@@ -53,9 +54,9 @@ def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
     """Return what a file without a certificate in PEM form holds, and the remedy."""
     file = quote(str(path))
     if b"BEGIN TRUSTED CERTIFICATE" in data:
-        return "holds a TRUSTED CERTIFICATE, a form of OpenSSL alone", f"convert it: openssl x509 -in {file} -out NEW"
+        return "holds a TRUSTED CERTIFICATE, a form that only OpenSSL reads", f"convert it: openssl x509 -in {file} -out NEW"
     if b"CERTIFICATE REQUEST-----" in data:
-        return "holds a certificate request", "name the certificate that the authority issued for it"
+        return "holds a certificate request", "name the certificate that the CA issued for the request"
     if b"BEGIN PKCS7" in data or _PKCS_7.match(data):
         form = " -inform der" if _PKCS_7.match(data) else ""
         return "is a PKCS#7 file", f"convert it: openssl pkcs7{form} -in {file} -print_certs -out NEW"
@@ -74,7 +75,7 @@ def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
     if _KEY.search(data.removeprefix(codecs.BOM_UTF8)) and b"PRIVATE KEY----------" not in data:
         return None
     if b"PRIVATE KEY-----" in data:
-        return "lacks a line end at its key", "put each -----BEGIN and -----END on a line of its own, not indented"
+        return "lacks a line break around its key", "put each -----BEGIN and -----END on a line of its own, not indented"
     if data.startswith(_UTF_16):
         return "is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW"
     if _PKCS_12.match(data):

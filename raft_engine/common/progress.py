@@ -54,13 +54,13 @@ class ProgressBar:
             self._bar.stop()
 
     def update(self, done: int, total: int, unit: str, *, until: float = 1.0) -> None:
-        """Show the progress of the present phase.
+        """Show the progress of the current phase.
 
         Args:
             done: How much of the phase is done.
-            total: Its size.
-            unit: `bytes` or a plural such as `entries`, and perhaps a participle: `bytes sent`.
-                Another unit begins another phase.
+            total: The size of the phase.
+            unit: `bytes` or a plural such as `entries`, optionally with a participle (`bytes
+                sent`). A different unit begins a new phase.
             until: The share of the bar that is full when the phase ends.
         """
         if unit != self._unit:

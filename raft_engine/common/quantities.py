@@ -20,10 +20,10 @@ DURATION_HINT: Final = "write 500ms, 30s, 5m, 1h30m, or seconds as a plain numbe
 
 
 def seconds(value: str | float) -> float:
-    """Return a duration in seconds; a plain number is seconds.
+    """Return a duration in seconds. A plain number means seconds.
 
     Raises:
-        ValueError: It is not a duration, or is negative.
+        ValueError: The value is not a duration, or is negative.
     """
     if isinstance(value, bool):
         raise ValueError(f"{value} is not a duration; {DURATION_HINT}")  # noqa: TRY004 (readers of a file catch one kind)
@@ -44,26 +44,26 @@ def seconds(value: str | float) -> float:
 
 
 def whole_number(text: str) -> int:
-    """Return a whole number, at least 0; underscores may group its digits.
+    """Return a whole number that is at least 0. Underscores may group its digits.
 
     Raises:
-        ValueError: It is not a whole number. Points, commas and spaces between digits are refused,
-            as their meaning differs between countries.
+        ValueError: The text is not a whole number. Points, commas and spaces between digits are
+            refused, because their meaning differs between countries.
     """
     written = text.strip()
     if re.fullmatch(r"[0-9]{1,19}|[0-9]{1,3}(?:_[0-9]{3}){1,6}", written):
         return int(written)
     if _GROUPED.fullmatch(written):
-        raise ValueError(f"{text!r} may mean two numbers; write {re.sub(r'[^0-9]', '', written)} if that is meant")
+        raise ValueError(f"{text!r} is ambiguous; write {re.sub(r'[^0-9]', '', written)} if that is meant")
     raise ValueError(f"{text!r} is not a whole number")
 
 
 def unquoted(value: object, kind: type) -> object:
-    """Return the number or switch that a text in quotes means, as templates write it; any other
-    value as it is.
+    """Convert a quoted number or boolean, as templates write them. Return any other value
+    unchanged.
 
     Args:
-        kind: what the setting holds: int, float, bool or another type.
+        kind: The type of the setting: int, float, bool or another type.
     """
     if isinstance(value, str) and kind is bool:
         return {"true": True, "false": False}.get(value.strip().lower(), value)

@@ -1,7 +1,7 @@
-"""The plan that makes a new cluster after the loss of a majority: `raftctl recover plan` writes it,
-`raft-engine new-cluster` executes it.
+"""The plan for a new cluster after the loss of a majority.
 
-The file is JSON with a checksum over the content: it may be reformatted, but not changed.
+`raftctl recover plan` writes the plan, and `raft-engine new-cluster` executes it. The file is JSON
+with a checksum over the content, so it may be reformatted but not changed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Survivor(msgspec.Struct, frozen=True):
-    """A node whose data directory still exists, as reported. `last`: the last readable entry."""
+    """A node whose data directory still exists, as the node reported it. `last` is its last
+    readable entry.
+    """
 
     node_id: int
     incarnation: str
@@ -61,11 +63,14 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """The log of `chosen` becomes a new cluster that continues after `base`; the other survivors
-    join it with empty directories.
+    """The log of `chosen` becomes a new cluster that continues after `base`.
 
-    `starts`: of every node of the old cluster, to distinguish a restarted node from one that never
-    stopped. `skips_damaged`: the keys that are damaged on the chosen node are left out.
+    The other survivors join the new cluster with empty directories.
+
+    Attributes:
+        starts: The last known boot of every node of the old cluster, which distinguishes a
+            restarted node from one that never stopped.
+        skips_damaged: Whether the keys that are damaged on the chosen node are left out.
     """
 
     cluster: str
@@ -97,7 +102,8 @@ def encode_plan(plan: RecoveryPlan) -> bytes:
 def decode_plan(data: bytes) -> RecoveryPlan:
     """Return the plan in the content of a file.
 
-    Raises: UnreadablePlanError.
+    Raises:
+        UnreadablePlanError: The content is not a plan, has another format, or was changed.
     """
     try:
         outer: Any = json.loads(data)
@@ -108,7 +114,7 @@ def decode_plan(data: bytes) -> RecoveryPlan:
         what = "the report of a node" if is_report else "not the plan of a recovery"
         raise UnreadablePlanError(f"it is {what}; raftctl recover plan --to FILE writes a plan") from error
     if plan is None:
-        raise UnreadablePlanError(f"it is a plan of format {known}, this program knows {FORMAT}")
+        raise UnreadablePlanError(f"it is a plan of format {known}, but this program reads format {FORMAT}")
     if checksum != _checksum(content):
         raise UnreadablePlanError("the plan was changed since it was written; create it again: raftctl recover plan")
     return plan

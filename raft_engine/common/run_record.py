@@ -1,5 +1,5 @@
-"""The record of a runbook's run: the value of the cluster lock, written by raftctl, read by nodes and
-by raftctl.
+"""The record of a runbook's run. It is the value of the cluster lock, which raftctl writes and
+which nodes and raftctl read.
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ import msgspec
 
 LOCK_KEY: Final = b"raftctl/lock"
 TTL_S: Final = 120.0
-"""Longer than a step ever goes without renewing the lock; short enough to wait for after a crash."""
+"""The lock's lifetime. It is longer than any step goes without renewing the lock, and short enough
+to wait for after a crash.
+"""
 CLOCK_SKEW_S: Final = 15.0
-"""Clocks are synchronised. Larger differences are caught by the compare-and-set."""
+"""The tolerated difference between clocks. The compare-and-set catches larger differences."""
 _TEXT_MAX: Final = 300
 _NODES_MAX: Final = 100
-"""Both keep a status small, whatever was written to the key."""
+"""These two limits keep a status small, whatever was written to the key."""
 
 
 class RunProgress(msgspec.Struct):
@@ -49,11 +51,16 @@ class RunProgress(msgspec.Struct):
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
-    """How far a run is: enough for the same command to finish it without the journal.
+    """The progress of a run, in enough detail for the same command to finish the run without its
+    journal.
 
-    `what`: its name for people. `command`: what to type to finish it. `goal`: a digest of its
-    parameters, which may hold secrets. `titles`: of all steps, by name and in order. `nodes`: those
-    that it works on at present. `drivers`: of the steps that use one, by name.
+    Attributes:
+        what: The run's name for people.
+        command: What to type to finish the run.
+        goal: A digest of the run's parameters, which may hold secrets.
+        titles: The titles of all steps, by name and in order.
+        nodes: The nodes that the run is working on.
+        drivers: The driver of each step that uses one, by the step's name.
     """
 
     cluster_id: str
@@ -95,15 +102,17 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
     stage: Stage | None = None
 
     def left_s(self, now: dt.datetime) -> float:
-        """Time until the lock expires; negative: it has. An unreadable time counts as expired."""
+        """Return the time until the lock expires, which is negative once it has expired. An
+        unreadable time counts as expired.
+        """
         try:
             return (dt.datetime.fromisoformat(self.expires_at) - now).total_seconds() + CLOCK_SKEW_S
         except (ValueError, TypeError):
             return -1.0
 
     def summary(self, cluster_id: str, now: dt.datetime) -> RunSummary | None:
-        """Return the run as people see it; None: its step is not known, or it came with a backup of
-        another cluster.
+        """Return the run as people see it, or None if its step is unknown or the record came with
+        another cluster's backup.
         """
         stage = self.stage
         if stage is None or stage.cluster_id != cluster_id or not stage.titles:
@@ -128,7 +137,7 @@ _decode = msgspec.json.Decoder(Holder).decode
 
 
 def decode_holder(data: bytes) -> Holder:
-    """Return the record in the key's value. Any other value is a lock that has expired."""
+    """Return the record in the key's value. Any other value counts as an expired lock."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):

@@ -1,11 +1,12 @@
-"""Signals while a program loads, and how an interrupted program ends.
+"""Handles signals while a program loads, and makes an interrupted program exit correctly.
 
 While modules are imported, an interrupt would print a traceback. The first process of a container
-would even ignore SIGTERM, because the kernel has no default action for it. So both signals end the
-process at once, as no work has begun.
+would even ignore SIGTERM, because the kernel gives that process no default action. No work has
+begun at that point, so both signals exit the process at once.
 
 After Ctrl-C, a shell continues a loop or a script if the program handled the signal and exited,
-whatever the exit code. It stops if the signal killed the program. `$?` is 130 in both cases.
+whatever the exit code. The shell stops only if the signal killed the program. `$?` is 130 in both
+cases.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ _hangups: list[int] = []
 
 
 def end_while_loading() -> None:
-    """Let SIGTERM and SIGINT end the process at once, until `allow_interrupts` or other handlers.
+    """Make SIGTERM and SIGINT exit the process at once, until `allow_interrupts` or another handler
+    takes over.
+
     If SIGINT was ignored when the process started, as in the background of a script, it stays
     ignored.
     """
@@ -45,8 +48,8 @@ def allow_interrupts() -> None:
 
 
 def end_by_interrupt() -> None:
-    """End the process by SIGINT. This returns only as PID 1 of a namespace, which has no default
-    action.
+    """Kill this process with SIGINT. The call returns only in PID 1 of a namespace, which has no
+    default action.
     """
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})

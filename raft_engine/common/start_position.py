@@ -1,9 +1,9 @@
-"""The id, first term and first index of a cluster that is made from the state of another one.
+"""The id, first term and first index of a cluster that is made from the state of another cluster.
 
-Revisions and sessions are log indexes, and terms serve as fencing tokens, so none may be used
-twice: neither those that the old cluster used after the backup, nor those of another cluster made
-from the same backup. The numbers are therefore derived from the clock. An ordinary cluster begins
-with 1 and never catches up with it.
+Revisions and sessions are log indexes, and terms serve as fencing tokens, so no index or term may
+be used twice. The old cluster may have used more numbers after the backup, and another cluster may
+be made from the same backup. The first numbers are therefore derived from the clock. An ordinary
+cluster begins with 1, and never catches up with the clock.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ TERMS_PER_SECOND: Final = 10
 """More elections than any cluster holds."""
 INDEXES_AHEAD: Final = 10**11
 TERMS_AHEAD: Final = 10**6
-"""Added to the last known numbers if the clock is behind them, as the old cluster may have used
-more."""
+"""Added to the last known numbers if the clock is behind them, because the old cluster may have
+used higher numbers.
+"""
 
 
 def first_numbers(last_term: int, last_index: int, now_s: float) -> tuple[int, int]:
     """Return the last term and index that the new cluster treats as used.
 
     Args:
-        last_term, last_index: the highest known ones of the old cluster.
-        now_s: the time of day, in seconds since 1970.
+        last_term, last_index: The highest known term and index of the old cluster.
+        now_s: The current time, in seconds since 1970.
     """
     passed_s = now_s - COUNTED_SINCE
     term, index = int(passed_s * TERMS_PER_SECOND), int(passed_s * INDEXES_PER_SECOND)
@@ -46,10 +47,12 @@ def has_predecessor(term: int) -> bool:
 
 
 def cluster_id_of(backup_end: bytes, incarnation: str) -> str:
-    """Return the id of the cluster that a blank node begins with an uploaded backup. It is always
-    the same, so a caller that missed the reply recognizes the cluster.
+    """Return the id of the cluster that a blank node begins with an uploaded backup.
+
+    The same backup always gives the same id, so a caller that missed the reply can recognise the
+    cluster.
 
     Args:
-        backup_end: the last 32 bytes of the file, its checksum.
+        backup_end: The last 32 bytes of the file, which are its checksum.
     """
     return hashlib.sha256(backup_end + incarnation.encode()).hexdigest()[: 2 * CLUSTER_ID_BYTES]

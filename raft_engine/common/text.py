@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final
 
 BYTES_MAX: Final = 1024 * 1024
-"""Settings of a large cluster need a hundredth of this. Parsing 100 MB takes half a minute."""
+"""The settings of a large cluster need a hundredth of this size. Parsing 100 MB would take half a minute."""
 LOG_ID_PATTERN: Final = r"(?<![\w/])(?<!-until )T(?P<term>\d+)-N\d+\.(?P<index>\d+)(?![\w-])"
-"""`T4-N2.238` in a sentence; not in the name of a file, nor as the value of `--recover-until`."""
+"""Matches `T4-N2.238` in a sentence, but not in a file name or as the value of `--recover-until`."""
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
@@ -58,9 +58,10 @@ def decode(data: bytes, name: str) -> str:
     r"""Return the text of a file with \n as the only line ending.
 
     Args:
-        name: the name of the file in messages.
+        name: The name of the file in messages.
 
-    Raises: UnreadableTextError.
+    Raises:
+        UnreadableTextError: The encoding is unknown or invalid.
     """
     encoding, mark_bytes = encoding_of(data)
     return _decoded(data[mark_bytes:], encoding, name)
@@ -75,14 +76,14 @@ def read_text(path: Path) -> str:
     """Read a file and return `decode` of its content.
 
     Raises:
-        UnreadableTextError: Also if it is larger than anything that people write.
+        UnreadableTextError: The encoding is invalid, or the file is larger than `BYTES_MAX`.
         OSError: A system call failed.
     """
     with path.open("rb") as file:
         data = file.read(BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise UnreadableTextError(
-            f"{path} has more than {BYTES_MAX // 1024} KiB", "this is probably not the file that was meant"
+            f"{path} has more than {BYTES_MAX // 1024} KiB", "check the path, because this is probably the wrong file"
         )
     return decode(data, str(path))
 
@@ -91,8 +92,8 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return a TOML document.
 
     Raises:
-        UnreadableTextError: It names the line, and a character that a word processor has
-            substituted.
+        UnreadableTextError: The text is not TOML. The message names the line, and any character
+            that a word processor has substituted.
     """
     import tomli
 
@@ -135,8 +136,8 @@ def _escaped(character: str) -> str:
 
 
 def _without_mark(data: bytes) -> str:
-    """Return the encoding of text without a mark. Every other byte of plain text in UTF-16 is
-    zero.
+    """Return the encoding of text without a byte-order mark. In UTF-16, every other byte of plain
+    text is zero.
     """
     head = data[:200]
     if len(head) >= 2 and b"\0" in head:

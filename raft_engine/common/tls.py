@@ -23,12 +23,12 @@ from raft_engine.common.certificates import Certificate, has_signed, read_certif
 from raft_engine.common.pem import is_regular, why_no_certificate, why_no_key
 
 FILE_BYTES_MAX: Final = 1024 * 1024
-"""The authorities of a whole system need a quarter of this."""
+"""The CA bundle of a whole system needs a quarter of this size."""
 NO_CHECK_TIME: Final = 0x200000
-"""X509_V_FLAGNO_CHECK_TIME of OpenSSL: dates do not matter, chain and names do."""
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME: dates are ignored, but the chain and the names are still checked."""
 _OF_ANOTHER_KEY: Final = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
-"""What OpenSSL says of a key that does not belong to the certificate; the last one if it is of
-another kind, as EC and RSA.
+"""OpenSSL's errors for a key that does not belong to the certificate. The last one means a key of
+another kind, such as EC instead of RSA.
 """
 _LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
 _NAME_CHARACTERS_MAX: Final = 220
@@ -46,19 +46,21 @@ class TlsFileError(ValueError):
 
 
 class Credentials(msgspec.Struct, frozen=True):
-    """Three files and the certificates in them. `ca` None: the authorities of the system."""
+    """The certificate, key and CA files, and the certificates in them. If `ca` is None, the
+    system's CAs are used.
+    """
 
     cert: Path | None = None
     key: Path | None = None
     ca: Path | None = None
     chain: tuple[Certificate, ...] = ()
-    """The own certificate, then its intermediates."""
+    """This side's certificate, followed by its intermediates."""
     authorities: tuple[Certificate, ...] = ()
     irregular: frozenset[Path] = frozenset()
     """The files that OpenSSL cannot read as they are."""
 
     def path(self, now: float) -> CertificatePath:
-        """Return the path of the own certificate at the time `now`."""
+        """Return the path of this side's certificate at the time `now`."""
         return path_in_use(self.chain, self.authorities, now)
 
 
@@ -72,7 +74,7 @@ class Explanation(msgspec.Struct, frozen=True):
     detail: str
     hint: str = ""
     is_refusal: bool = False
-    """The other side refuses this one; otherwise this side refuses the other."""
+    """True if the other side refuses this side, and False if this side refuses the other."""
 
 
 # -- names -----------------------------------------------------------------------------------------
@@ -112,10 +114,13 @@ def node_ids(certificate: Certificate, domain: str) -> frozenset[int]:
 
 
 def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Credentials:
-    """Read and check the files. The key may be in the file of the certificate, and the certificate
-    anywhere among its intermediates.
+    """Read and check the files.
 
-    Raises: TlsFileError: a file cannot be read, or holds something else; or the key is encrypted.
+    The key may be in the certificate's file, and the certificate may stand anywhere among its
+    intermediates.
+
+    Raises:
+        TlsFileError: A file cannot be read or holds something else, or the key is encrypted.
     """
     irregular: set[Path] = set()
     chain = _certificates(cert, irregular) if cert is not None else ()
@@ -123,7 +128,7 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
         key = key or cert
         if why := why_no_key(key, _content(key)):
             raise TlsFileError(f"{key} {why[0]}", why[1])
-        # The sort is stable, and a file whose first certificate has issued none stays as it is.
+        # The sort is stable, so a file whose first certificate has signed no other keeps its order.
         ordered = tuple(sorted(chain, key=lambda one: any(other != one and has_signed(one, other) for other in chain)))
         if ordered[0] != chain[0]:
             chain = ordered
@@ -135,8 +140,10 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
 
 
 def why_exposed(key: Path) -> str:
-    """Return why a key is not secret, or "" if it is: only its owner may read it, or a group if it
-    belongs to root, as in Kubernetes.
+    """Return why a key is not secret, or "" if it is.
+
+    Only the owner may read a key. If root owns the key, as in Kubernetes, its group may read it
+    too.
     """
     found = key.stat()
     allowed = stat.S_IRWXU | (stat.S_IRGRP if found.st_uid == 0 else 0)
@@ -145,7 +152,7 @@ def why_exposed(key: Path) -> str:
 
 
 def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
-    """Return the certificates of a file, and add it to `irregular` if it is."""
+    """Return the certificates of a file. Add the file to `irregular` if OpenSSL cannot read it as it is."""
     data = _content(path)
     try:
         found = read_certificates(data)
@@ -160,7 +167,7 @@ def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
 
 
 def _content(path: Path) -> bytes:
-    """Return a file's bytes. OpenSSL's errors do not name the file, so each is read here first."""
+    """Return a file's bytes. OpenSSL's errors do not name the file, so each file is read here first."""
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -172,7 +179,7 @@ def _content(path: Path) -> bytes:
         ) from error
     if len(data) > FILE_BYTES_MAX:
         raise TlsFileError(
-            f"{path} has more than {FILE_BYTES_MAX // 1024} KiB", "this is probably not the file that was meant"
+            f"{path} has more than {FILE_BYTES_MAX // 1024} KiB", "check the path, because this is probably the wrong file"
         )
     return data
 
@@ -202,10 +209,11 @@ def server_context(
     """Return the context of a listening port.
 
     Args:
-        clients: whether clients must, may or cannot have a certificate.
-        accept_expired: accept certificates whatever their dates are.
+        clients: Whether a client's certificate is required, optional or not requested.
+        accept_expired: Accept certificates regardless of their dates.
 
-    Raises: TlsFileError.
+    Raises:
+        TlsFileError: The files cannot be used.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     # A resumed session is not verified again (RFC 8446 2.2). TLS 1.2 can still resume one by its
@@ -227,10 +235,11 @@ def client_context(
     """Return the context of outgoing connections.
 
     Args:
-        checks_host: OpenSSL compares the name of the host with the certificate; otherwise the
-            caller does.
+        checks_host: Whether OpenSSL compares the host name with the certificate. Otherwise the
+            caller must do that.
 
-    Raises: TlsFileError.
+    Raises:
+        TlsFileError: The files cannot be used.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = checks_host
@@ -242,11 +251,11 @@ def client_context(
 
 
 def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *, accept_expired: bool) -> None:
-    """Load the files. `ssl.create_default_context` is not used, as it refuses authorities without
-    key identifiers since Python 3.13.
+    """Load the files. `ssl.create_default_context` is not used, because since Python 3.13 it
+    refuses CAs without key identifiers.
     """
     context.minimum_version = least
-    # An intermediate authority in `ca` is sufficient, as for curl.
+    # An intermediate CA in `ca` is sufficient, as it is for curl.
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if accept_expired:
         context.verify_flags |= NO_CHECK_TIME
@@ -265,7 +274,7 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
     except OSError as error:
         if _reason(error) in _OF_ANOTHER_KEY:
             raise TlsFileError(
-                f"{own.key} is not the key of {own.cert}", "name the two files that were made together"
+                f"{own.key} is not the key of {own.cert}", "use the key that was created with this certificate"
             ) from error
         both = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
         raise TlsFileError(f"{both} cannot be used: {_reason(error)}", "create a new certificate and key") from error
@@ -273,9 +282,11 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
 
 @contextlib.contextmanager
 def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
-    """Yield a file with the chain as OpenSSL reads it; `ssl` takes none from memory.
+    """Yield a file with the chain in the form that OpenSSL reads, because `ssl` cannot load a chain
+    from memory.
 
-    Raises: TlsFileError.
+    Raises:
+        TlsFileError: The temporary file cannot be written.
     """
     if cert not in own.irregular:
         yield cert
@@ -318,7 +329,7 @@ _OF_ALERT: Final = {
     "ALERT_UNSUPPORTED_CERTIFICATE": "wrong_purpose",
     "ALERT_CERTIFICATE_REQUIRED": "no_certificate",
 }
-"""By the end of OpenSSL's name, whose beginning depends on its version."""
+"""The keys are the ends of OpenSSL's error names, because the beginnings depend on OpenSSL's version."""
 _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"})
 
 
@@ -334,9 +345,9 @@ def explain(
     """Return why a handshake with `other` failed, with the facts that decide it.
 
     Args:
-        host: the name by which the other side was called.
-        theirs: its certificate, if that is known.
-        now: this machine's clock; by default the present time.
+        host: The name by which the other side was called.
+        theirs: The other side's certificate, if it is known.
+        now: This machine's clock. The default is the current time.
     """
     now = time.time() if now is None else now
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -347,9 +358,11 @@ def explain(
     if alert is not None:
         return _refused(alert, other, own or Credentials(), now)
     if name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return Explanation("no_certificate", f"{other} sent no certificate", "nodes have one: [tls] in node.toml")
+        return Explanation(
+            "no_certificate", f"{other} sent no certificate", "give the node a certificate: [tls] in node.toml"
+        )
     if name in _NO_TLS:
-        return Explanation("plaintext", f"{other} speaks no TLS", "use http://, or switch TLS on there")
+        return Explanation("plaintext", f"{other} does not use TLS", "use http://, or enable TLS on that node")
     if name == "UNSUPPORTED_PROTOCOL":
         return Explanation("other", f"{other} speaks only versions of TLS that are too old", "upgrade its TLS library")
     detail = name.lower().replace("_", " ") or str(error) or type(error).__name__
@@ -362,21 +375,25 @@ def _distrusted(
     """Explain why this side refuses the certificate of `other`."""
     match reason:
         case "expired":
-            return Explanation(reason, _dated(other, own, theirs, now, has_ended=True), "renew it, or correct the clock")
+            return Explanation(
+                reason, _dated(other, own, theirs, now, has_ended=True), "renew the certificate, or correct the clock"
+            )
         case "not_yet_valid":
             return Explanation(reason, _dated(other, own, theirs, now, has_ended=False), "correct the clock that is wrong")
         case "wrong_name":
             has = f", only {', '.join(theirs.names) or 'nothing'}" if theirs else ""
             detail = f"the certificate of {other} does not name {host or 'it'}{has}"
-            return Explanation(reason, detail, "use a name that it has, or make one with this name")
+            return Explanation(reason, detail, "use a name that the certificate has, or create a certificate with this name")
         case "unknown_authority":
-            issuer = f"{theirs.issuer or 'an unnamed authority'}, which" if theirs else "an authority that"
+            issuer = f"{theirs.issuer or 'an unnamed CA'}, which" if theirs else "a CA that"
             detail = f"the certificate of {other} is from {issuer} is not known here ({_known(own)})"
-            return Explanation(reason, detail, f"add that authority to {own.ca or 'a file and name it: --cacert FILE'}")
+            return Explanation(reason, detail, f"add that CA to {own.ca or 'a file, and pass it with --cacert FILE'}")
         case "wrong_purpose":
             has = f"; it has {', '.join(theirs.purposes)}" if theirs else ""
             detail = f"the certificate of {other} is not made for this use{has}"
-            return Explanation(reason, detail, "nodes need serverAuth and clientAuth, clients clientAuth")
+            return Explanation(
+                reason, detail, "a node's certificate needs serverAuth and clientAuth, and a client's needs clientAuth"
+            )
         case _:
             return Explanation("other", f"the certificate of {other} is refused: {message}")
 
@@ -384,7 +401,8 @@ def _distrusted(
 def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float, *, has_ended: bool) -> str:
     """Return which certificate on the path of `other` has expired, or is not valid yet.
 
-    `ssl` does not hand out the intermediates that `other` has sent, but they are often the own ones.
+    `ssl` does not reveal the intermediates that `other` has sent, but they are often the same as
+    this side's.
     """
     state = "expired" if has_ended else "is not valid yet"
     if theirs is None:
@@ -412,25 +430,28 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
         case "expired":
             when = f", valid until {utc(path.first_to_end.not_after)}" if path else ""
             if path and path.first_to_end is not mine:
-                when += f", when {path.name_of(path.first_to_end)} ends"
-            detail, hint = f"{other} refuses {named} as expired{when}; {clock}", "renew it, or correct the clock there"
+                when += f", when {path.name_of(path.first_to_end)} expires"
+            detail, hint = (
+                f"{other} refuses {named} as expired{when}; {clock}",
+                "renew it, or correct the clock of that node",
+            )
         case "not_yet_valid":
             when = f", valid from {utc(path.last_to_begin.not_before)} to {utc(path.first_to_end.not_after)}" if path else ""
             detail, hint = f"{other} refuses {named}{when}; {clock}", "compare the clocks of both machines"
         case "unknown_authority":
             issuer = f" ({mine.issuer})" if mine else ""
-            detail = f"{other} does not know the authority{issuer} of {named}"
-            hint = "use a certificate from the authority of that cluster, or add this authority to tls.ca there"
+            detail = f"{other} does not know the CA{issuer} of {named}"
+            hint = "use a certificate from the CA of that cluster, or add this CA to tls.ca on that node"
         case "wrong_purpose":
             has = f"; it has {', '.join(mine.purposes)}" if mine else ""
             detail = f"{other} refuses {named}, which is not made for clients{has}"
-            hint = "make one with clientAuth"
+            hint = "create a certificate with clientAuth"
         case _:
-            detail, hint = f"{other} accepts only clients with a certificate", "name one: --cert FILE --key FILE"
+            detail, hint = f"{other} accepts only clients with a certificate", "pass a certificate: --cert FILE --key FILE"
     return Explanation(reason, detail, hint, is_refusal=True)
 
 
 def _known(own: Credentials) -> str:
     if own.ca is None:
-        return "the system's authorities are trusted"
+        return "the system's CAs are trusted"
     return f"{own.ca} has {', '.join(authority.subject or authority.fingerprint for authority in own.authorities)}"

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raft_engine.common.tls import is_domain
 
 ROLES: Final = ("monitor", "read", "write", "operate", "admin")
-"""Each has the permissions of those before it."""
+"""Each role includes the permissions of the roles before it."""
 DIGEST_PREFIX: Final = "sha256:"
 HOST_PREFIX: Final = "cert:"
 ID_DIGITS: Final = 8
@@ -49,9 +49,10 @@ def owner_of(host: str) -> str:
 
 
 def parse_line(line: str) -> TokenLine | None:
-    """Return the client in a line; None: the line is empty or a comment.
+    """Return the client in a line, or None if the line is empty or a comment.
 
-    Raises: ValueError: it is invalid; the message never quotes it.
+    Raises:
+        ValueError: The line is invalid. The message never quotes the line.
     """
     words = line.split()
     # a name may begin with `#`, so the second word starts no comment
@@ -64,7 +65,7 @@ def parse_line(line: str) -> TokenLine | None:
         raise ValueError(f"{len(words)} words; a line is `role name sha256:HEX`")
     role, name, credential = words
     if role not in ROLES:
-        raise ValueError(f"the role is none of {', '.join(ROLES)}")
+        raise ValueError(f"the role must be one of {', '.join(ROLES)}")
     if credential.startswith(HOST_PREFIX) and is_domain(credential.removeprefix(HOST_PREFIX)):
         return TokenLine(role, name, host=credential.removeprefix(HOST_PREFIX).lower())
     if not credential.startswith(DIGEST_PREFIX):
@@ -75,5 +76,5 @@ def parse_line(line: str) -> TokenLine | None:
 
 
 def tag_of(lines: Iterable[TokenLine]) -> str:
-    """Return a hash that is equal for files with the same clients. It is as secret as the file."""
+    """Return a hash that is equal for files with the same clients. The hash is as secret as the file."""
     return hashlib.sha256("\n".join(sorted(set(map(str, lines)))).encode()).hexdigest()

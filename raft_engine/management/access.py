@@ -1,12 +1,11 @@
-"""Access control: bearer tokens with roles, allowed Host headers, and no browsers.
+"""Access control: bearer tokens with roles, allowed Host headers, and no requests from web pages.
 
-A loopback address is no authentication, as every page in a browser of the same machine can send
-requests to it. Therefore the Host header must be an address or a name in the allow-list, which a
-rebound DNS name is not, and a request with an Origin is refused.
+A loopback address does not authenticate a client, because any page in a browser on the same machine
+can send requests to it. So the Host header must be an IP address or an allowed name, which defeats
+DNS rebinding, and a request with an Origin header is refused.
 
-Only the hashes of tokens are stored. Tokens are random strings, so a fast hash is sufficient; the
-file, logs and errors never contain a token.
-Source: OWASP DNS rebinding.
+Only the hashes of tokens are stored. Tokens are random strings, so a fast hash is sufficient. The
+file, logs and errors never contain a token. Source: OWASP DNS rebinding.
 """
 
 from __future__ import annotations
@@ -43,10 +42,10 @@ class Role(enum.IntEnum):
     OPEN = 0
     """No token is required: for probes."""
     MONITOR = 1
-    """Status and metrics, but no key."""
+    """May read the status and metrics, but no keys."""
     READ = 2
     WRITE = 3
-    """Keys, except those of raftctl."""
+    """May write keys, except the keys of raftctl."""
     OPERATE = 4
     ADMIN = 5
 
@@ -66,8 +65,11 @@ class Token(msgspec.Struct, frozen=True):
 
 
 class Security(msgspec.Struct, frozen=True):
-    """`tokens` empty: every client that reaches the endpoint has all permissions (loopback).
-    `hosts`: lower case, without port.
+    """Who may use an endpoint.
+
+    Attributes:
+        tokens: If this is empty, every client that reaches the endpoint has all permissions.
+        hosts: The accepted host names, in lower case and without a port.
     """
 
     hosts: frozenset[str]
@@ -81,8 +83,10 @@ class Security(msgspec.Struct, frozen=True):
         return not self.tokens or any(one.role is Role.ADMIN for one in self.tokens)
 
     def token_of_certificate(self, certificate: Certificate) -> Token | None:
-        """Return the line for a verified certificate; None: there is none, or it is not accepted
-        any more. A node of the cluster may see the status.
+        """Return the line of the tokens file for a verified certificate.
+
+        The result is None if there is no such line, or the certificate is no longer accepted. A
+        node of the cluster may always see the status.
         """
         if self.tls is None or self.why_not_accepted(certificate):
             return None
@@ -103,8 +107,8 @@ class Security(msgspec.Struct, frozen=True):
         return ""
 
     def token_of(self, digest: bytes) -> Token | None:
-        """Return the token with this SHA-256; None: it is unknown. The duration does not depend on
-        the digest.
+        """Return the token with this SHA-256, or None if it is unknown. The time taken does not
+        depend on the digest.
         """
         found: Token | None = None
         for known in self.tokens:
@@ -115,8 +119,8 @@ class Security(msgspec.Struct, frozen=True):
     def answers_for(self, host_header: str) -> bool:
         """Return whether a Host header (with or without port) is accepted.
 
-        An IP address always is: probes and port mappings use addresses that this node does not
-        know, and a web page cannot forge one.
+        An IP address is always accepted. Probes and port mappings use addresses that this node does
+        not know, and a web page cannot forge an address.
         """
         host = host_name(host_header)
         return host in self.hosts or is_address(host)
@@ -131,13 +135,15 @@ def host_name(authority: str) -> str:
 
 
 def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> frozenset[str]:
-    """Return the accepted hosts: the listening one, the advertised one, and `localhost`, which a
-    forwarded port brings to any address and no web page can rebind.
+    """Return the accepted hosts: the listen host, the advertised host and `localhost`.
+
+    `localhost` is included because port forwarding can bring it to any address, and no web page can
+    rebind it.
 
     Args:
-        listen: host:port.
-        advertised: http(s) URL.
-        extra: further names from the node file.
+        listen: The `host:port` on which the node listens.
+        advertised: The advertised URL.
+        extra: Further names from node.toml.
     """
     hosts = {host_name(listen), host_name(advertised.partition("://")[2].partition("/")[0]), *map(host_name, extra)}
     hosts.update(_LOOPBACK_NAMES)
@@ -168,9 +174,7 @@ def hash_token(token: str) -> str:
 
 
 def why_tokens_exposed(path: Path) -> str:
-    """Return why the hashes of a token file are not secret, or its tokens not those of this node;
-    "" if neither is known.
-    """
+    """Return why other users can read or change a tokens file, or "" if no reason is known."""
     owner = path.stat().st_uid
     if owner not in {0, os.geteuid()}:
         return f"{path} belongs to user {owner}, who can change its tokens; this node runs as user {os.geteuid()}"
@@ -180,8 +184,9 @@ def why_tokens_exposed(path: Path) -> str:
 def load_tokens(path: Path) -> tuple[Token, ...]:
     """Return the tokens of a file.
 
-    Raises: ConfigError: it is unreadable, other users can write it, or a line is invalid; the
-    message never quotes a line.
+    Raises:
+        ConfigError: The file is unreadable, other users can write it, or a line is invalid. The
+            message never quotes a line.
     """
     try:
         if path.stat().st_mode & _WRITABLE_BY_OTHERS:

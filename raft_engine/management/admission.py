@@ -1,8 +1,8 @@
 """Limits the number of client connections, and the memory of their requests and replies.
 
-The log, snapshots, the state machine and other nodes need file descriptors at any time, and an
-engine that gets none ends. So the number of connections depends on the limit of the process, and a
-part of it is reserved for the node.
+The log, snapshots, the state machine and peers need file descriptors at any time, and an engine
+that gets none stops. So the number of connections depends on the process's limit of open files, and
+a part of that limit is reserved for the node.
 """
 
 from __future__ import annotations
@@ -31,15 +31,17 @@ RESERVED_PART_MAX: Final = 0.75
 IDLE_S: Final = 10.0
 """A connection that was unused for this long may be closed in favour of a new one."""
 SILENT_S: Final = 1.0
-"""The same for one that has never sent a request, or whose address has too many."""
+"""The shorter time that applies if a connection has never sent a request, or if its address has too
+many connections.
+"""
 HOST_PART_MAX: Final = 0.25
-"""The part of all connections that one address may have before those count."""
+"""An address with more than this share of all connections has too many."""
 BODIES_BYTES_MAX: Final = 128 * 1024 * 1024
 """Twice the limit of uncommitted writes (`max_uncommitted_bytes`)."""
 UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
-"""The replies that clients have not read, together."""
+"""The limit for the total size of the replies that clients have not read."""
 _STALLED_BYTES: Final = 256 * 1024
-"""Counted for each such client besides its buffer: its further requests."""
+"""The memory counted for a stalled client's pending requests, in addition to its unsent replies."""
 _CANDIDATES: Final = 256
 _LOOK_EVERY_S: Final = 0.1
 """Checking thousands of connections takes milliseconds."""
@@ -100,7 +102,7 @@ class Admission:
         while self._unsent_bytes > UNSENT_BYTES_MAX:
             oldest = next(iter(self._stalled))
             self.on_drained(oldest)
-            _log.warning("a client at %s is disconnected: too many replies wait to be read", oldest.host)
+            _log.warning("a client at %s is disconnected: it has too many unread replies", oldest.host)
             oldest.abort()
 
     def on_drained(self, client: Client) -> None:
@@ -135,7 +137,8 @@ class Admission:
                 return None
             self._looked_at = now
             idle = [(not client.is_silent, since, client) for client, since in self._idle(now)]
-            # those that never sent anything go first: strangers can open new ones again and again
+            # Connections that never sent anything are closed first, because strangers can open such
+            # connections again and again.
             self._candidates.extend(
                 (since, client) for _, since, client in nsmallest(_CANDIDATES, idle, key=itemgetter(0, 1))
             )
@@ -189,7 +192,7 @@ class Bodies:
         self.held_bytes = 0
 
     def takes(self, count: int) -> bool:
-        """Count further bytes and return True, unless they exceed the limit."""
+        """Count further bytes and return True. If the bytes would exceed the limit, return False instead."""
         if self.held_bytes + count > BODIES_BYTES_MAX:
             return False
         self.held_bytes += count
@@ -199,7 +202,7 @@ class Bodies:
         """Count further bytes.
 
         Raises:
-            ProblemError: They exceed the limit; they are not counted.
+            ProblemError: The bytes exceed the limit, and are not counted.
         """
         if not self.takes(count):
             detail = f"the requests in progress occupy {self.held_bytes} bytes; nothing was accepted"

@@ -131,7 +131,7 @@ class ManagementApp:
             state_of(scope).proxy, scope["client"] = peer[0], (client, 0)
 
     async def _end_revoked(self, scope: Scope, send: Send, problem: ProblemError) -> None:
-        """End a request that was cancelled as its client has lost access."""
+        """Finish a request that was cancelled because its client has lost access."""
         task = asyncio.current_task()
         if task is not None:
             task.uncancel()
@@ -160,7 +160,9 @@ class ManagementApp:
             await self._end_stream(scope, send, problem)
 
     async def _end_stream(self, scope: Scope, send: Send, problem: ProblemError) -> None:
-        """End events regularly. Any other stream stays incomplete, so that its client notices."""
+        """End a stream of events in the regular way. Any other stream is left incomplete, so that
+        its client notices.
+        """
         self._open.discard(scope)
         self.context.node.audit.refuse(scope, problem)
         if state_of(scope).stream == EVENT_STREAM:
@@ -204,7 +206,7 @@ class ManagementApp:
             allowed = sorted({"OPTIONS", *(method for route in found for method in route.methods or ())})
             detail = f"{scope['method']} is not a method of this path"
             return ProblemError("method_not_allowed", detail, headers=((b"allow", ", ".join(allowed).encode()),))
-        return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all of them")
+        return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
 
     async def _reply_problem(self, scope: Scope, send: Send, problem: ProblemError) -> None:
         if scope["method"] == "OPTIONS" and (
@@ -275,7 +277,10 @@ class _Row:
         key = idempotency_key(call.fields)
         if self.endpoint.is_call:
             if key is not None:
-                raise malformed("this path takes no Idempotency-Key", "number the command in a session, as connect does")
+                raise malformed(
+                    "this path takes no Idempotency-Key",
+                    "use a session to make the command safe to retry, as connect() does",
+                )
             return await self.endpoint.handle(call)
         if key is None:
             return await self._change(scope, call, caller)

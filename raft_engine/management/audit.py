@@ -1,9 +1,10 @@
-"""The audit log: which client changed what at this node, whose tokens were refused, and the
-elections and changes of members that the node saw.
+"""The audit log: which client changed what at this node, whose tokens were refused, and which
+elections and membership changes the node saw.
 
-One line before each change and one after it, with the same `id`; a change without its second line
-was interrupted. Refused tokens are counted, so that guessing cannot fill the disk. The lines have
-neither tokens nor values of keys, and reads and writes of keys are not in them.
+Each change has one line before it and one line after it, with the same `id`. A change without its
+second line was interrupted. Refused tokens are counted instead of listed, so that guessing cannot
+fill the disk. The lines contain neither tokens nor values, and reads and writes of keys are not
+logged.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ T = TypeVar("T")
 REFUSALS: Final = frozenset({"unauthorized", "forbidden", "too_many_attempts"})
 """The codes of refused clients."""
 WRITE_S: Final = 1.0
-"""A change does not wait longer for its line: a disk that hangs is repaired by a change."""
+"""The longest time that a change waits for its line. Repairing a disk that hangs may itself need a change."""
 COUNTING_S: Final = 60.0
-"""Refusals of one address within this time are one line."""
+"""The refusals of one address within this time share one line."""
 _ADDRESSES_MAX: Final = 1024
 _WAITING_MAX: Final = 256
-"""Lines that wait for a disk that hangs; further ones only go to the logger."""
+"""The most lines that may wait for a disk that hangs. Further lines go only to the logger."""
 _TEXT_MAX: Final = 500
 logger = logging.getLogger("raft_engine.audit")
 
@@ -54,7 +55,7 @@ class _Outcome(msgspec.Struct):
 
 
 class AuditLog:
-    """The audit log of one node. `alarms`: whether lines are missing."""
+    """The audit log of one node. `alarms` reports whether lines are missing."""
 
     def __init__(self, file: AuditFile, node_id: NodeId) -> None:
         self.alarms: tuple[Alarm, ...] = ()
@@ -107,7 +108,9 @@ class AuditLog:
         )
 
     def refuse(self, scope: Scope, problem: ProblemError) -> None:
-        """Write a line about a refused client, or count it if there was one within a minute."""
+        """Write a line about a refused client. If the address got a line within the last minute,
+        only count the refusal.
+        """
         client = _address_of(scope)
         if client not in self._refused and len(self._refused) >= _ADDRESSES_MAX:
             client = "other addresses"
@@ -127,9 +130,7 @@ class AuditLog:
             self._start(self._write(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail))
 
     def change_access(self, before: Security, now: Security) -> None:
-        """Write a line if access to this endpoint has changed in the files that the
-        node reads while it runs.
-        """
+        """Write a line if the reloaded files have changed who may use this endpoint."""
         old, new = set(before.tokens), set(now.tokens)
         refuse = sorted((now.tls.refuse if now.tls else frozenset()) - (before.tls.refuse if before.tls else frozenset()))
         if old != new or refuse:
@@ -137,16 +138,18 @@ class AuditLog:
             self._start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
 
     def note(self, event: str, **facts: object) -> None:
-        """Write a line about an event that the node's log reports, too. Nobody waits for it, and
-        its loss raises no alarm.
+        """Write a line about an event that the node's log also reports. No caller waits for the
+        line, and its loss raises no alarm.
         """
         if len(self._writing) < _WAITING_MAX // 2:
             self._start(self._append(self._line({"event": event, **facts}).encode(), warns=False))
 
     async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
-        """Return the last lines, oldest first and without refused clients, and whether that is all.
+        """Return the last lines, oldest first and without refused clients, and whether the log has
+        no older lines.
 
-        May raise OSError.
+        Raises:
+            OSError: The file cannot be read.
         """
 
         def read() -> list[dict[str, Any]]:
@@ -186,7 +189,7 @@ class AuditLog:
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
         logger.info("%s", text, extra=extra)
         if not await self._is_written(line) and not logger.isEnabledFor(logging.INFO):
-            # The alarm says that the log has the line, whatever its level.
+            # The alarm promises that the node's log has the line, so use a level that is enabled.
             logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
     async def _is_written(self, line: bytes) -> bool:
@@ -213,7 +216,7 @@ class AuditLog:
             return True
 
     def _warn(self, why: str) -> None:
-        detail = f"changes are missing in {FILE_NAME}: {why}; the node's log has them"
+        detail = f"changes are missing in {FILE_NAME}: {why}; the node's log has the missing lines"
         alarm = Alarm("audit_not_written", detail, "free space, or check the data directory", self._node_id)
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)

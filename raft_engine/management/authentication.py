@@ -1,9 +1,9 @@
-"""Finds out which client sent a request, checks its role, and slows down guessing of tokens.
+"""Identifies the client of a request, checks its role, and slows down the guessing of tokens.
 
-An address that sent ten different wrong tokens may send a new one every two seconds. Others get 429
-and are not looked at, so that a right guess shows nothing. A token that was sent from there within
-the last hour is no new guess.
-Source: RFC 6750; RFC 6585 4.
+An address that has sent ten different wrong tokens may send a new token only every two seconds.
+Faster attempts get 429 and are not checked, so a correct guess reveals nothing. A token that the
+same address has sent within the last hour does not count as a new guess. Source: RFC 6750; RFC 6585
+4.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _UNLISTED_HINT: Final = (
 )
 FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0
-"""After the free ones."""
+"""The interval between guesses, once the free guesses are used up."""
 REMEMBERED_S: Final = 3600.0
 NETWORKS_MAX: Final = 1024
 """The networks whose wrong tokens are counted."""
@@ -38,8 +38,8 @@ TRIED_MAX: Final = 8192
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """The client of a request. `by`: what identified it: `token`, `certificate`, or `nobody` if the
-    node has no tokens.
+    """The client of a request. `by` says what identified it: `token`, `certificate`, or `nobody` if
+    the node has no tokens.
     """
 
     name: str = ""
@@ -50,7 +50,9 @@ NOBODY: Final = Caller()
 
 
 class Trust(msgspec.Struct):
-    """Shared by the requests of a connection. `has_ended`: the TLS settings no longer allow it."""
+    """Shared by the requests of a connection. `has_ended` is set when the TLS settings no longer
+    allow the connection.
+    """
 
     has_ended: bool = False
 
@@ -61,7 +63,7 @@ class Authentication:
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._guessing: OrderedDict[str, float] = OrderedDict()
-        """By network: when all its guesses are forgiven."""
+        """For each network, the time at which all its wrong guesses are forgiven."""
         self._tried: OrderedDict[tuple[str, bytes], float] = OrderedDict()
         """By address and digest of a token: until when it is remembered."""
 
@@ -73,15 +75,16 @@ class Authentication:
         needed: Role,
         certificate: Certificate | None = None,
     ) -> Caller:
-        """Return the client that sent the token. Without any configured token every request is
+        """Return the client that sent the token. If no token is configured, every request is
         allowed.
 
         Args:
-            authorization: the header of that name.
-            client: the address of the client; "": unknown.
-            certificate: that of the connection, which counts only without a token.
+            authorization: The Authorization header.
+            client: The address of the client, or "" if it is unknown.
+            certificate: The certificate of the connection, which counts only if there is no token.
 
-        Raises: ProblemError: unauthorized, forbidden or too_many_attempts.
+        Raises:
+            ProblemError: The code is `unauthorized`, `forbidden` or `too_many_attempts`.
         """
         if not security.tokens or needed is Role.OPEN:
             return NOBODY
@@ -107,10 +110,14 @@ class Authentication:
         return self._tried.get((client, digest), 0.0) > self._now()
 
     def _check_may_guess(self, client: str) -> None:
-        """Raises: ProblemError: too many wrong tokens came from this network."""
+        """Check that this network may try a new token.
+
+        Raises:
+            ProblemError: Too many wrong tokens came from this network.
+        """
         excess_s = self._guessing.get(network_of(client), 0.0) - self._now() - (FREE_GUESSES - 1) * SECONDS_PER_GUESS
         if excess_s > 0:
-            detail = f"too many wrong tokens came from {client or 'this address'}; this one was not checked"
+            detail = f"too many wrong tokens came from {client or 'this address'}, so this token was not checked"
             raise ProblemError("too_many_attempts", detail)
 
     def _count_guess(self, client: str) -> None:
@@ -121,9 +128,11 @@ class Authentication:
 
 
 def check_again(security: Security, authorization: bytes | None, needed: Role, certificate: Certificate | None) -> None:
-    """Check the credentials of a request that was admitted earlier, which are no guess.
+    """Check again the credentials of a request that was admitted earlier. This does not count as a
+    guess.
 
-    Raises: ProblemError: unauthorized or forbidden.
+    Raises:
+        ProblemError: The code is `unauthorized` or `forbidden`.
     """
     if not security.tokens:
         return
@@ -139,7 +148,7 @@ def _admit_token(known: Token | None, needed: Role) -> Caller:
     if known is None:
         raise _unauthorized("the request has a token that this node does not know", _UNKNOWN_HINT)
     if known.role < needed:
-        raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, this request needs {needed}")
+        raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, but this request needs {needed}")
     return Caller(known.name, "token")
 
 
@@ -153,7 +162,7 @@ def _admit_certificate(security: Security, certificate: Certificate, needed: Rol
         detail = f"no line of the tokens file names the certificate of {named}"
         raise ProblemError("unauthorized", detail, hint=_UNLISTED_HINT)
     if known.role < needed:
-        raise ProblemError("forbidden", f"the role of certificate {named} is {known.role}, this request needs {needed}")
+        raise ProblemError("forbidden", f"the role of certificate {named} is {known.role}, but this request needs {needed}")
     return Caller(known.name, "certificate")
 
 

@@ -20,7 +20,7 @@ _ELEMENT: Final = re.compile(rb'[ \t,]*(?:(W/)?"([\x21\x23-\x7e\x80-\xff]*)"|([0
 
 
 class Tags(msgspec.Struct, frozen=True):
-    """One of the headers. `is_any`: its value was `*`."""
+    """An If-Match or If-None-Match header. `is_any` is true if its value was `*`."""
 
     is_any: bool
     strong: frozenset[bytes] = frozenset()
@@ -28,7 +28,7 @@ class Tags(msgspec.Struct, frozen=True):
 
 
 class Preconditions(msgspec.Struct, frozen=True):
-    """Both headers; None: not sent. A missing resource has the `tag` None."""
+    """Both headers, each None if it was not sent. For a missing resource, the methods get the `tag` None."""
 
     if_match: Tags | None = None
     if_none_match: Tags | None = None
@@ -46,7 +46,9 @@ class Preconditions(msgspec.Struct, frozen=True):
         return known is None or tag is None or not (known.is_any or tag in known.strong or tag in known.weak)
 
     def allow(self, revision: int | None) -> bool:
-        """Return whether a key at `revision` may be written; None: it does not exist."""
+        """Return whether a key at `revision` may be written. A revision of None means that the key
+        does not exist.
+        """
         tag = None if revision is None else b"%d" % revision
         return self.match(tag) and self.none_match(tag)
 
@@ -77,7 +79,7 @@ def check_untagged(fields: Fields, method: str) -> None:
     """Check the preconditions for an existing resource without a tag.
 
     Raises:
-        ProblemError: They do not hold; nothing is changed.
+        ProblemError: A precondition does not hold. Nothing is changed.
     """
     wanted = read_preconditions(fields)
     if wanted is None:

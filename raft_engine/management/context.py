@@ -33,7 +33,8 @@ _STOPPED_POLL_S: Final = 0.1
 """How often a stopped engine is checked, as it does not report its start."""
 _NODE_POLL_S: Final = 1.0
 """A long poll notices within this time what the engine does not report: an alarm of the node, or
-that the endpoint is stopping."""
+the endpoint stopping.
+"""
 
 
 class Context:
@@ -61,12 +62,12 @@ class Context:
         """Return the running engine.
 
         Raises:
-            ProblemError: It was stopped, or it failed.
+            ProblemError: The engine was stopped, or has failed.
         """
         raft = self.node.raft
         fatal = self.node.fatal
         if fatal is not None:
-            raise ProblemError("fatal", fatal, hint="read the node's log, fix the cause, restart the process")
+            raise ProblemError("fatal", fatal, hint="read the node's log, fix the cause, and restart the process")
         if raft is None:
             raise ProblemError(
                 "raft_stopped",
@@ -79,7 +80,7 @@ class Context:
         """Return the client of a request, whose fields are in `scope`.
 
         Raises:
-            ProblemError: It may not do this.
+            ProblemError: The client may not make this request.
         """
         if needed is Role.OPEN:
             return NOBODY
@@ -116,8 +117,8 @@ class Context:
         return caller
 
     def knows(self, scope: Scope) -> bool:
-        """Return whether the response may include the node's term and leader: to any client if
-        there are no tokens, otherwise to one that sent a token.
+        """Return whether the response may include the node's term and leader. If the node has
+        tokens, only authenticated clients see them.
         """
         if not self.node.security.tokens:
             return True
@@ -131,7 +132,7 @@ class Context:
         """Check the caller's expectation, for actions that the engine does not handle.
 
         Raises:
-            ProblemError: It does not hold.
+            ProblemError: The expectation does not hold.
         """
         if expect is None:
             return
@@ -142,8 +143,8 @@ class Context:
             )
 
     def standing(self, *, fresh: bool = False) -> HeaderList:
-        """Return the headers of every reply. Unless `fresh`, all but X-Raft-Applied may be a few
-        milliseconds old.
+        """Return the status headers that every reply has. Unless `fresh` is set, all but
+        X-Raft-Applied may be a few milliseconds old.
         """
         now = asyncio.get_running_loop().time()
         if fresh or now >= self._standing_until:

@@ -30,12 +30,21 @@ class Application(Protocol):
     """The replicated class of a node, as processes that are not members use it."""
 
     async def command(self, data: bytes, timeout_s: float) -> Reply:
-        """Write an encoded command. Raises: Rejected, SessionExpired, Refused, Fatal."""
+        """Write an encoded command.
+
+        Raises:
+            Rejected, SessionExpired: The command was not applied.
+            Refused: The engine refused the command, or its outcome is unknown.
+            Fatal: The engine has stopped.
+        """
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
-        """Run an encoded query, and wait for `watch_s` while its result is `unless`.
+        """Run an encoded query, and wait for up to `watch_s` while its result equals `unless`.
 
-        Raises: Rejected, Refused, Fatal.
+        Raises:
+            Rejected: The query is not valid.
+            Refused: No quorum confirmed the read.
+            Fatal: The engine has stopped.
         """
 
 
@@ -52,7 +61,7 @@ class NodeControl(Protocol):
 
     @property
     def continues(self) -> Mapping[str, LogId]:
-        """The last entry that this cluster continues of each one that it replaced, by cluster id."""
+        """For each cluster that this cluster replaced, the last entry that was taken over, by cluster id."""
 
     @property
     def node_id(self) -> NodeId: ...
@@ -113,7 +122,7 @@ class NodeControl(Protocol):
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        """The alarms of the node; those of the engine are in its metrics."""
+        """The alarms of the node. The engine's alarms are in its metrics."""
 
     @property
     def program(self) -> str:
@@ -131,7 +140,9 @@ class NodeControl(Protocol):
 
     @property
     def application(self) -> Application | None:
-        """None: the state machine is not a replicated class."""
+        """The replicated class's side of `connect`, or None if the state machine is not a
+        replicated class.
+        """
 
     @property
     def store(self) -> KeyValueStore:
@@ -145,7 +156,8 @@ class NodeControl(Protocol):
     async def start_raft(self) -> None:
         """Start the engine, unless it runs.
 
-        Raises: RaftError: the data directory cannot be used.
+        Raises:
+            RaftError: The data directory cannot be used.
         """
 
     async def wipe(self, recover_until: LogId, reason: str) -> str:
@@ -157,54 +169,75 @@ class NodeControl(Protocol):
         """Undo a wipe. Return the directory with the data written since. The engine must be
         stopped.
 
-        Raises: StorageError: there is no such data, or the node has continued since.
+        Raises:
+            StorageError: There is no such data, or the node has continued since.
         """
 
     async def retire(self) -> str:
-        """Set all data aside, also vote and identity, and start empty with a new incarnation. Return
-        the directory with the old data. May raise StorageFailed.
+        """Set all data aside, including the vote and identity, and start empty with a new
+        incarnation.
+
+        Returns:
+            The directory with the old data.
+
+        Raises:
+            StorageFailed: The disk failed.
         """
 
     async def retired(self) -> list[Retired]:
-        """Return the directories with retired data, oldest first. May raise StorageFailed."""
+        """Return the directories with retired data, oldest first.
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
 
     async def remove_retired(self, name: str) -> None:
-        """Delete one of them. May raise StorageFailed."""
+        """Delete one directory with retired data.
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Form the cluster with these first members.
+        """Form the cluster with these initial members.
 
-        Raises: InitializeError.
+        Raises:
+            InitializeError: A member is unreachable, or belongs to another cluster.
         """
 
     async def take_backup(self, part: Part) -> Received:
-        """Receive a part of a backup. After the last part, this node begins a new cluster. It must
-        have no data.
+        """Receive a part of a backup. After the last part, this empty node begins a new cluster.
 
-        Raises: InitializeError: the node has data. StorageError: the backup cannot be used.
+        Raises:
+            InitializeError: The node has data.
+            StorageError: The backup cannot be used.
         """
 
     async def abort_init(self) -> None:
         """Discard a preparation that was never started.
 
-        Raises: InitializeError: it has started.
+        Raises:
+            InitializeError: The cluster has already started.
         """
 
     async def identify(self, node_id: NodeId, raft_address: str) -> PeerId:
         """Return the peer that answers at this raft address, with its incarnation.
 
-        Raises: InitializeError: no node answers, or another one, or a member of another cluster.
+        Raises:
+            InitializeError: No node answers, or the answering node has another id or belongs to
+                another cluster.
         """
 
     async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
         """Return the status of another member as JSON.
 
-        Raises: TransportError: it does not answer in time. OlderMemberError: it runs an earlier
-        version.
+        Raises:
+            TransportError: The member does not answer in time.
+            OlderMemberError: The member runs an earlier version.
         """
 
     def request_shutdown(self) -> None:
-        """Begin to end the process; returns at once."""
+        """Begin to shut down the process, and return at once."""
 
     def free_bytes(self) -> int:
         """Return the free space in the data directory's file system."""

@@ -26,8 +26,8 @@ from raft_engine.types.outcomes import NOTHING_EXPECTED, BarrierOutcome, Expecta
 
 
 def metrics_of(node: NodeControl) -> RaftMetrics:
-    """Return the metrics of the engine. While it is stopped they are its last ones, with the state
-    `shutdown`.
+    """Return the metrics of the engine. For a stopped engine, return its last metrics with the
+    state `shutdown`.
     """
     if node.raft is not None:
         return node.raft.metrics()
@@ -81,13 +81,13 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
     handle.
     """
     if expect.term is not None and expect.term != metrics.term:
-        return f"expected term {expect.term}, the term is {metrics.term}"
+        return f"expected term {expect.term}, but the term is {metrics.term}"
     if expect.leader is not None and expect.leader != metrics.leader:
-        return f"expected leader {expect.leader}, the leader is {metrics.leader or 'not known'}"
+        return f"expected leader {expect.leader}, but the leader is {metrics.leader or 'not known'}"
     if expect.membership_log_id is not None and expect.membership_log_id != metrics.membership.log_id:
-        return f"expected the membership of {expect.membership_log_id}, the effective one is {metrics.membership.log_id}"
+        return f"expected the membership of {expect.membership_log_id}, but the effective one is {metrics.membership.log_id}"
     if expect.last_log_id is not None and expect.last_log_id != metrics.last_log:
-        return f"expected the log to end with {expect.last_log_id}, it ends with {metrics.last_log}"
+        return f"expected the log to end with {expect.last_log_id}, but it ends with {metrics.last_log}"
     return None
 
 

@@ -23,9 +23,11 @@ ANY_NODE: Final = ("precondition_failed", "recovering", "blank", "raft_stopped",
 
 
 class Call(msgspec.Struct, frozen=True):
-    """One decoded request. The type of the body is declared by its endpoint.
+    """One decoded request. Its endpoint declares the type of the body.
 
-    `path`: the parameters in the path. `wait_s`: how long to wait for the effect.
+    Attributes:
+        path: The parameters in the path.
+        wait_s: How long to wait for the effect.
     """
 
     context: Context
@@ -46,11 +48,14 @@ class Call(msgspec.Struct, frozen=True):
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     """The description of one endpoint.
 
-    `request`: type of the body, None: it has none. `default_wait_s`: the wait if the caller
-    specifies none. `replies`: type of the JSON body per status, or a media type. `codes`: possible
-    problems, besides those of any request. `has_tag`: replies have an ETag, and the handler checks
-    If-Match and If-None-Match itself. `is_logged`: returns whether a change with this body goes
-    into the audit log.
+    Attributes:
+        request: The type of the body, or None if there is no body.
+        default_wait_s: The wait if the caller specifies none.
+        replies: For each status, the type of the JSON body or a media type.
+        codes: The possible problems, besides those that any request may have.
+        has_tag: Whether replies have an ETag. The handler then checks If-Match and If-None-Match
+            itself.
+        is_logged: Returns whether a change with this body goes into the audit log.
     """
 
     method: str
@@ -66,8 +71,9 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     codes: tuple[str, ...] = ()
     has_tag: bool = False
     is_call: bool = False
-    """Whether it is a call of the application's class. Those are data: they are not in the audit
-    log, and sessions take the place of Idempotency-Key."""
+    """Whether this is a call of the application's class. Such calls are data: they are not in the
+    audit log, and they use sessions instead of Idempotency-Key.
+    """
     is_logged: Callable[[Any], bool] = lambda _body: True
 
     @property
@@ -93,7 +99,11 @@ def acted(call: Call, action: str, requested: dict[str, object], outcome: Trigge
 
 
 def check_address(where: str, raft: str, management: str) -> None:
-    """Check the form of addresses. Raises: ProblemError."""
+    """Check the form of a node's addresses.
+
+    Raises:
+        ProblemError: An address is malformed.
+    """
     host, _, port = raft.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise malformed(f"{where}.raft is not host:port")

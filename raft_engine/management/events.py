@@ -1,10 +1,11 @@
 """The stream of server-sent events about this node.
 
-Events are the differences between two statuses, so they contain nothing that frequent polling of
-`/v1/status` would not show, and cost nothing without a listener. Each has a number. A listener that
-reconnects continues after its last event. If later ones are no longer stored, it first gets the
-status, and so does one that reads too slowly.
-Source: WHATWG HTML 9.2 (server-sent events).
+Events are the differences between two statuses. So they contain nothing that frequent polling of
+`/v1/status` would not show, and they cost nothing without a listener.
+
+Each event has a number, and a listener that reconnects continues after its last event. If the
+events that it missed are no longer stored, the listener first gets the whole status. The same
+happens to a listener that reads too slowly. Source: WHATWG HTML 9.2 (server-sent events).
 """
 
 from __future__ import annotations

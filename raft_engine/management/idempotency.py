@@ -1,11 +1,10 @@
-"""Answers a repeated request with the first reply, by its Idempotency-Key. Key-value writes are
-handled elsewhere.
+"""Answers a repeated management request with the first reply, by its Idempotency-Key.
 
-Only successful replies are kept. A refusal changed nothing, so its repetition is a new attempt; if
-an outcome is unknown, every action here is safe to repeat. The replies are kept in this process
-only: use `expect` to protect a request that is repeated at another node. For key-value writes the
-key is a part of the log entry.
-Source: IETF draft "The Idempotency-Key HTTP Header Field".
+Only successful replies are kept. A refusal changed nothing, so repeating the request is a new
+attempt. If an outcome is unknown, every action here is safe to repeat. The replies are kept only in
+this process, so a client uses `expect` to protect a request that it repeats at another node.
+Key-value writes do not use this module, because their key is part of the log entry. Source: IETF
+draft "The Idempotency-Key HTTP Header Field".
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class Replays:
         progress until `end`.
 
         Args:
-            what: everything that distinguishes this request from others.
+            what: Everything that distinguishes this request from others.
 
         Raises:
             ProblemError: The key belongs to another request, or the first request is still in

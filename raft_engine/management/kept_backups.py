@@ -1,8 +1,8 @@
 """The backup that a node creates and keeps for download, one at a time.
 
-It is created in the background, so the request may end first; the id of the backup then leads to
-it. It is kept until it was unused for a while, or its engine ends. A new backup replaces it as soon
-as it is not being read.
+The backup is created in the background, so the request may time out first. The client then finds
+the backup by its id. A backup is kept until it has been unused for a while, or its engine stops. A
+new backup replaces the old one as soon as the old one is not being read.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ class KeptBackup:
         self._used_at = asyncio.get_running_loop().time()
 
     async def ready(self, wait_s: float) -> Backup | BackupStream | None:
-        """Return the backup; None: it is not finished when the wait is over.
+        """Return the backup, or None if it is not finished when the wait is over.
 
         Raises:
-            RaftError: Its creation failed.
+            RaftError: The backup could not be created.
         """
         self._touch()
         await asyncio.wait((self._making,), timeout=wait_s)
@@ -65,16 +65,18 @@ class KeptBackup:
         return 0.0 if is_used else asyncio.get_running_loop().time() - self._used_at
 
     async def part(self, wanted: range) -> bytes:
-        """Return the beginning of a range; nothing at the end of the backup.
+        """Return the beginning of a range, or no bytes at the end of the backup.
 
         Raises:
-            StorageError: It was deleted meanwhile.
+            StorageError: The backup was deleted meanwhile.
         """
         with self._in_use():
             return await asyncio.to_thread(self._making.result().read, wanted.start, min(len(wanted), PART_BYTES))
 
     async def read(self, wanted: range, begun: bytes = b"") -> AsyncIterator[bytes]:
-        """Yield a range in pieces. `begun`: its result of `part`, if known. Fails as `part`."""
+        """Yield a range in pieces, with the same errors as `part`. `begun` is the result of `part`
+        for this range, if known.
+        """
         with self._in_use():
             while wanted and (data := begun or await self.part(wanted)):
                 for offset in range(0, len(data), PIECE_BYTES):
@@ -122,7 +124,7 @@ class KeptBackups:
         """Begin to create a backup.
 
         Raises:
-            ProblemError: `busy`: another one is being created or read.
+            ProblemError: Another backup is being created or read (`busy`).
         """
         before = self._kept
         if before is not None and not before.is_over and before.idle_s < RESUMED_WITHIN_S:

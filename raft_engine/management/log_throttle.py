@@ -11,7 +11,9 @@ KEPT_MAX: Final = 1024
 
 
 class Recent:
-    """Remembers for a minute what was logged. If very much is new, the rest counts as known."""
+    """Remembers for a minute what was logged. If too many messages are new, the rest are treated as
+    already logged.
+    """
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now

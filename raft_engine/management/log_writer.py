@@ -21,7 +21,8 @@ FLUSH_S: Final = 2.0
 class LogWriter(logging.Handler):
     """Writes lines to a file descriptor, from a thread.
 
-    If the queue is full, the oldest lines are dropped: the last ones say why a node has ended.
+    If the queue is full, the oldest lines are dropped, because the last lines say why a node has
+    stopped.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -77,7 +78,9 @@ class LogWriter(logging.Handler):
                     self.dropped += len(lines)
 
     def _take(self) -> list[bytes]:
-        """Wait for lines, and return as many as a pipe takes at once; none: the handler is closed."""
+        """Wait for lines, and return as many as a pipe takes at once. An empty result means that
+        the handler is closed.
+        """
         with self._changed:
             self._is_writing = False
             self._changed.notify_all()
@@ -92,7 +95,7 @@ class LogWriter(logging.Handler):
             return lines
 
     def _notice(self, missing: int) -> bytes:
-        message = f"{missing} lines are missing in this log, as it was not read or could not be written"
+        message = f"{missing} lines are missing in this log, because it was not read fast enough or could not be written"
         return _encoded(self.format(logging.LogRecord("raft_engine.log", logging.WARNING, "", 0, message, None, None)))
 
     def _write_all(self, data: bytes) -> None:
@@ -108,5 +111,5 @@ def _encoded(text: str) -> bytes:
 
 
 def log_writer() -> LogWriter | None:
-    """Return the handler of this process; None: an application has set up logging."""
+    """Return the handler of this process, or None if an application has set up logging."""
     return next((handler for handler in logging.getLogger().handlers if isinstance(handler, LogWriter)), None)

@@ -48,8 +48,10 @@ IF_IT_LASTS: Final = run("if it persists, see GET /v1/cluster, or find the cause
 class Row(NamedTuple):
     """How one error code is reported.
 
-    `retry_after_s`: when to repeat the request, None: waiting does not help. `hint`: used if the
-    error has none. `present_code`: the code is deprecated, and this one means the same.
+    Attributes:
+        retry_after_s: When to repeat the request, or None if waiting does not help.
+        hint: The hint for an error that has none.
+        present_code: For a deprecated code, the current code with the same meaning.
     """
 
     status: int
@@ -65,7 +67,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
         421, "This node is not the leader", None, "repeat the request: an election may be in progress"
     ),
     RefusalCode.NO_LEADER: Row(503, "No leader is known", 1, Hint("repeat the request", IF_IT_LASTS)),
-    RefusalCode.NO_QUORUM: Row(503, "The leader does not reach a quorum", 1, Hint("repeat the request", IF_IT_LASTS)),
+    RefusalCode.NO_QUORUM: Row(503, "The leader cannot reach a quorum", 1, Hint("repeat the request", IF_IT_LASTS)),
     RefusalCode.NOT_VOTER: Row(409, "The node is not a voter"),
     RefusalCode.IS_LEADER: Row(409, "The node is the leader"),
     RefusalCode.NODE_NOT_FOUND: Row(404, "No such node in the membership"),
@@ -79,7 +81,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.RECOVERING: Row(409, "The node is recovering"),
     RefusalCode.BLANK: Row(409, "The node belongs to no cluster yet"),
     RefusalCode.NO_SNAPSHOT: Row(409, "There is no snapshot"),
-    RefusalCode.BEYOND_SNAPSHOT: Row(422, "The snapshot does not cover it"),
+    RefusalCode.BEYOND_SNAPSHOT: Row(422, "The snapshot does not cover these entries"),
     RefusalCode.SNAPSHOT_DEFERRED: Row(409, "The state machine deferred the snapshot"),
     RefusalCode.QUORUM_IMPOSSIBLE: Row(409, "The remaining voters are too few"),
     RefusalCode.LEADERSHIP_LOST: Row(503, "The node lost its leadership meanwhile", 1),
@@ -109,7 +111,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     # the state of this process does not allow the request
     "raft_stopped": Row(503, "The Raft engine of this node is stopped"),
     "raft_running": Row(409, "The Raft engine of this node is running"),
-    "confirmation_mismatch": Row(409, "The confirmation names something else"),
+    "confirmation_mismatch": Row(409, "The confirmation names another node or cluster"),
     "busy": Row(409, "Another backup is being created or read", 5),
     "backup_not_found": Row(404, "No such backup"),
     "range_not_satisfiable": Row(416, "The range is empty"),
@@ -119,11 +121,11 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "start_failed": Row(500, "The Raft engine of this node could not start"),
     "fatal": Row(500, "The Raft engine of this node failed"),
     "storage_failed": Row(500, "The data directory cannot be used"),
-    "would_lose": Row(409, "It could lose acknowledged data; nothing was changed"),
+    "would_lose": Row(409, "The request could lose acknowledged data; nothing was changed"),
     "internal": Row(500, "A bug in this program"),
     # calls of a replicated class
     "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
-    "unknown_call": Row(422, "The call fits the class of no member; nothing was changed"),
+    "unknown_call": Row(422, "No member's class accepts this call; nothing was changed"),
     "not_yet_supported": Row(409, "A member could not carry out this call exactly; nothing was changed"),
     "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
     # invalid requests
@@ -133,10 +135,10 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "unauthorized": Row(401, "A token is needed"),
     "forbidden": Row(403, "The token's role does not allow this"),
     "host_refused": Row(403, "This endpoint does not answer for that host"),
-    "origin_refused": Row(403, "Requests of web pages are refused"),
+    "origin_refused": Row(403, "Requests from web pages are refused"),
     "request_timeout": Row(408, "The request did not arrive in time"),
     "not_found": Row(404, "No such path"),
-    "not_supported": Row(501, "This node has no such thing"),
+    "not_supported": Row(501, "This node does not support this request"),
     "not_available": Row(404, "Not part of this version"),
     "key_not_found": Row(404, "No such key"),
     "method_not_allowed": Row(405, "The path does not have this method"),
@@ -214,7 +216,7 @@ def as_problem(error: Exception) -> ProblemError:
             return ProblemError(RefusalCode.SHUTTING_DOWN.value, str(error))
         case Fatal():
             detail, hint = (error.message, error.hint) if isinstance(error, StorageFailed) else (str(error), "")
-            return ProblemError("fatal", detail, hint=hint or "read the node's log, fix the cause, restart the process")
+            return ProblemError("fatal", detail, hint=hint or "read the node's log, fix the cause, and restart the process")
         case WouldLose():
             return ProblemError("would_lose", error.message, hint=error.hint)
         case StorageError():
@@ -244,12 +246,12 @@ def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None
 
 
 def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTls | None = None) -> schema.Problem:
-    """Return the body. It names the leader in the refusal, or otherwise the one that this node
-    knows.
+    """Return the body of a problem. It names the leader from the refusal, or else the leader that
+    this node knows.
 
     Args:
-        metrics: None: the client is unknown, and learns nothing about the node.
-        tls: that of the node, which decides the scheme of the leader's URL.
+        metrics: None for an unauthenticated client, which learns nothing about the node.
+        tls: The node's TLS settings, which decide the scheme of the leader's URL.
     """
     row = PROBLEMS[problem.code]
     leader = None if metrics is None else leader_body(metrics, problem.leader or metrics.leader, tls)

@@ -1,7 +1,7 @@
 """The address of a client behind proxies that are named as trusted.
 
 Each proxy appends the address of its own client to X-Forwarded-For. So the header is read from its
-end, up to the first address that is not trusted: what stands before that may be invented.
+end, up to the first address that is not trusted. Everything before that address may be forged.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ def client_address(peer: str, forwarded_for: bytes, trusted: Sequence[Network]) 
 
 
 def _parsed(text: str) -> IPv4Address | IPv6Address | None:
-    """Return an address without the port that some proxies add, or its zone; None: it is none."""
+    """Return an address without its zone or the port that some proxies add. Return None if the text
+    is not an address.
+    """
     if text.startswith("["):
         text = text[1:].partition("]")[0]
     elif text.count(":") == 1:

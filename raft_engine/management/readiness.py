@@ -1,7 +1,9 @@
-"""Whether a node is ready: it can serve requests, and has caught up since it last could not.
+"""Decides whether a node is ready: it can serve requests, and has caught up since it was last
+unable to.
 
-A follower's own commit index does not show how far it is behind. A linearizable read does: it
-completes when the node has applied what the leader had committed when it was asked.
+A follower's own commit index does not show how far the follower is behind. A linearizable read does
+show that, because the read completes when the node has applied everything that the leader had
+committed at the time.
 """
 
 from __future__ import annotations

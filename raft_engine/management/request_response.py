@@ -40,7 +40,9 @@ JSON_BODY_BYTES_MAX: Final = 1024 * 1024
 WAIT_S_MAX: Final = 600.0
 """The longest time that a request may wait."""
 DEFAULT_WAIT_S: Final = 5.0
-AFTER_REDIRECT: Final = "curl --location-trusted sends the token along; other clients send the request to the leader itself"
+AFTER_REDIRECT: Final = (
+    "curl --location-trusted sends the token along; with other clients, send the request directly to the leader"
+)
 
 _DURATION: Final = re.compile(rb"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m)")
 _UNIT_S: Final = {b"ms": 0.001, b"s": 1.0, b"m": 60.0}
@@ -107,8 +109,7 @@ def read_fields(headers: HeaderList) -> Fields:
     """Return the headers that this endpoint uses.
 
     Raises:
-        ProblemError: One of them is repeated, so that a proxy might interpret the request
-            differently.
+        ProblemError: A header is repeated, so a proxy might interpret the request differently.
     """
     fields = Fields()
     for name, value in headers:
@@ -125,11 +126,12 @@ def read_fields(headers: HeaderList) -> Fields:
 
 
 def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) -> None:
-    """Refuse requests of web pages, and those meant for another host.
+    """Refuse requests from web pages, and requests that are meant for another host.
 
-    HTTP/1.0 needs no Host header, and browsers do not use it.
+    HTTP/1.0 needs no Host header, and browsers do not use that version.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The request is refused.
     """
     if fields.origin is not None:
         raise ProblemError("origin_refused", "the request has an Origin header; web pages may not use this endpoint")
@@ -144,22 +146,23 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
         raise ProblemError(
             "host_refused",
             f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}",
-            hint="use an advertised address, or add the name to security.allowed_hosts of the node file",
+            hint="use an advertised address, or add the name to security.allowed_hosts in node.toml",
         )
 
 
 def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
-    """Refuse a request meant for another cluster or node. A node that belongs to no cluster accepts
-    the id of any.
+    """Refuse a request that is meant for another cluster or node. A node without a cluster accepts
+    any cluster id.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The code is `other_cluster` or `other_node`.
     """
     meant = fields.x_raft_cluster
     if meant is not None and cluster_id and meant != cluster_id.encode():
         raise ProblemError(
             "other_cluster",
-            f"the request is meant for cluster {printable(meant.decode('latin-1'))}, this node belongs to {cluster_id}",
-            hint="check the address; if a recovery or a restore made a new cluster, name the id of that one",
+            f"the request is meant for cluster {printable(meant.decode('latin-1'))}, but this node belongs to {cluster_id}",
+            hint="check the address; if a recovery or a restore made a new cluster, use the new cluster's id",
         )
     meant = fields.x_raft_node
     if meant is not None and meant != b"%d" % node_id:
@@ -174,7 +177,7 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
     """Return the unescaped query parameters.
 
     Raises:
-        ProblemError: One is unknown or repeated, or has an invalid escape.
+        ProblemError: A parameter is unknown or repeated, or has an invalid escape.
     """
     if not query_string:
         return {}
@@ -188,7 +191,7 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
             raise ProblemError(
                 "unknown_parameter",
                 f"{printable(name)} is not a query parameter here",
-                hint=f"known: {', '.join(sorted(known))}" if known else "there is none here",
+                hint=f"known: {', '.join(sorted(known))}" if known else "this path takes no query parameters",
             )
         if name in values:
             raise malformed(f"the query parameter {name} is repeated")
@@ -219,7 +222,8 @@ def printable(text: str) -> str:
 def parse_duration(value: bytes, name: str) -> float:
     """Return the seconds of `5s`, `500ms`, `2m` or `0`.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The value is not a duration, or is too long.
     """
     if value == b"0":
         return 0.0
@@ -228,14 +232,15 @@ def parse_duration(value: bytes, name: str) -> float:
         raise malformed(f"{name}={printable(value.decode('latin-1'))} is not a duration", "write 500ms, 5s, 2m or 0")
     seconds = float(match[1]) * _UNIT_S[match[2]]
     if seconds > WAIT_S_MAX:
-        raise malformed(f"{name} is longer than {WAIT_S_MAX:.0f}s", "repeat the request when it has passed")
+        raise malformed(f"{name} is longer than {WAIT_S_MAX:.0f}s", "use a shorter wait, and repeat the request")
     return seconds
 
 
 def parse_count(value: bytes, name: str, least: int, most: int) -> int:
     """Return a whole number between `least` and `most`.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The value is not such a number.
     """
     if value.isdigit() and len(value) <= len(str(most)) and least <= int(value) <= most:
         return int(value)
@@ -258,7 +263,8 @@ def read_expectation(query: dict[str, bytes]) -> ExpectBody | None:
     """Return the expectation in `?expect=`, which is equivalent to `expect` in the body: some
     clients send no body with DELETE.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The value is not a valid expectation.
     """
     value = query.get("expect")
     if value is None:
@@ -281,7 +287,7 @@ def idempotency_key(fields: Fields) -> bytes | None:
     """Return the Idempotency-Key.
 
     Raises:
-        ProblemError: It is not 1 to 255 printable ASCII characters.
+        ProblemError: The key is not 1 to 255 printable ASCII characters.
     """
     key = fields.idempotency_key
     if key is not None and _IDEMPOTENCY_KEY.fullmatch(key) is None:
@@ -382,12 +388,12 @@ def problem_reply(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeT
 
 
 PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
-"""The headers of replies to unknown clients."""
+"""The headers of replies to unauthenticated clients."""
 
 
 def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster_id: str) -> HeaderList:
-    """Return the X-Raft headers of every reply except X-Raft-Applied. X-Raft-Leader 0: no leader is
-    known.
+    """Return the X-Raft headers of every reply, except X-Raft-Applied. X-Raft-Leader is 0 if no
+    leader is known.
     """
     cluster = [(b"x-raft-cluster", cluster_id.encode())] if cluster_id else []
     return [

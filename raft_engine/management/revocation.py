@@ -1,7 +1,8 @@
-"""Ends requests in progress when their client loses access: streams, downloads and long waits.
+"""Terminates requests in progress when their client loses access: streams, downloads and long
+waits.
 
-It applies to every route, without the handler's help. A read is cancelled. A change is never
-interrupted: its client gets `outcome_unknown` instead of the result, and the change continues.
+This applies to every route, without the handler's help. A read is cancelled. A change is never
+interrupted: it continues, and its client gets `outcome_unknown` instead of the result.
 """
 
 from __future__ import annotations
@@ -62,7 +63,9 @@ class OpenRequests:
                 state.revoked = problem
                 task.cancel()
             else:
-                detail = f"access has ended while the request waited: {problem.detail}; it may still take effect"
+                detail = (
+                    f"the client lost access while the request waited: {problem.detail}; the request may still take effect"
+                )
                 unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
                 without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
                 state.answering = loop.create_task(self._refuse(without_change, send, unknown))

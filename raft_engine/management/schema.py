@@ -74,8 +74,8 @@ class RecoveryBody(msgspec.Struct, frozen=True):
 
 
 class ReplicationBody(msgspec.Struct, frozen=True):
-    """One target as its leader sees it. `revert_armed_ms_left` is null without a permission, or if
-    it has no time limit.
+    """One member as the leader sees it. `revert_armed_ms_left` is null if the member has no
+    permission to revert, or if the permission has no time limit.
     """
 
     matching: LogIdBody | None
@@ -117,7 +117,7 @@ class CertificateBody(msgspec.Struct, frozen=True):
 
 
 class TlsFailureBody(msgspec.Struct, frozen=True):
-    """Why a connection to another node failed. `reason` is one of those in
+    """Why a connection to another node failed. `reason` has the same values as in the metric
     `raft_tls_refused_total`.
     """
 
@@ -128,11 +128,10 @@ class TlsFailureBody(msgspec.Struct, frozen=True):
 
 
 class TlsBody(msgspec.Struct, frozen=True):
-    """The TLS settings in use. `authorities`: all that are trusted. `intermediates` and
-    `authority`: those that vouch for `certificate`, which works only while they are valid. `peers`:
-    the certificate that each other member has shown last. `links`: whether the connection to each
-    member uses TLS. `failures`: the members to which none is possible because of certificates or
-    TLS.
+    """The TLS settings in use. `authorities` lists all trusted CAs. `intermediates` and `authority`
+    vouch for `certificate`, which works only while they are valid. `peers` has the certificate that
+    each other member showed last. `links` says whether the connection to each member uses TLS.
+    `failures` lists the members that cannot be reached because of certificates or TLS.
     """
 
     mode: str
@@ -147,8 +146,9 @@ class TlsBody(msgspec.Struct, frozen=True):
 
 
 class KeyValueCounts(msgspec.Struct, frozen=True):
-    """The content of the store: number of keys, and total size of keys and values. Under a heavy
-    load they are some seconds old. `file_bytes`: the size of the database's file; absent without one.
+    """The number of keys in the store, and the total size of keys and values. Under heavy load
+    these figures may be a few seconds old. `file_bytes` is the size of the database file, and is
+    absent for a store in memory.
     """
 
     keys: int
@@ -195,7 +195,9 @@ class ElectRequest(Mutation, frozen=True, kw_only=True):
 
 
 class PurgeLogRequest(Mutation, frozen=True, kw_only=True):
-    """A request to purge through `upto`. With `strict` it is refused, not clamped to the snapshot."""
+    """A request to purge the log up to and including `upto`. If the snapshot ends earlier, the
+    purge stops there, or is refused with `strict`.
+    """
 
     upto: FirstIndex
     strict: bool = False
@@ -206,8 +208,8 @@ class TransferLeaderRequest(Mutation, frozen=True, kw_only=True):
 
 
 class AllowNextRevertRequest(Mutation, frozen=True, kw_only=True):
-    """A request to give or withdraw the permission to revert. With a `ttl_ms` of 0 it is valid
-    until it is used or withdrawn, or leadership is lost.
+    """A request to give or withdraw the permission to revert. With a `ttl_ms` of 0, the permission
+    lasts until it is used or withdrawn, or until leadership is lost.
     """
 
     to: Id
@@ -223,8 +225,8 @@ class InitRequest(Mutation, frozen=True, kw_only=True):
 
 
 class NewClusterRequest(Mutation, frozen=True, kw_only=True):
-    """A part of a backup. `checksum`: the last 32 bytes of the file, which identify it. Without
-    `data`, the request asks how many bytes the node has.
+    """A part of a backup. `checksum` is the last 32 bytes of the file, and identifies the backup.
+    Without `data`, the request asks how many bytes the node has received.
     """
 
     checksum: Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -243,9 +245,9 @@ class LearnerRequest(Mutation, frozen=True, kw_only=True):
 
 
 class VotersRequest(Mutation, frozen=True, kw_only=True):
-    """A request to change the voters: either the complete set (`voters`), each a voter or a learner
-    already, or changes to the current set (`add`, `remove`). With `retain`, removed voters become
-    learners.
+    """A request to change the voters. Give either the complete set in `voters`, or changes to the
+    current set in `add` and `remove`. Each new voter must already be a learner. With `retain`,
+    removed voters become learners.
     """
 
     voters: Annotated[list[Id], Meta(max_length=1024)] | None = None
@@ -272,8 +274,8 @@ class RuntimeConfigRequest(Mutation, frozen=True, kw_only=True):
 
 
 class BackupRequest(Mutation, frozen=True, kw_only=True):
-    """A request for a backup. With `stale` it holds what this node has applied, without asking a
-    quorum. `skip_damaged` implies `stale`, and leaves out the keys that are damaged.
+    """A request for a backup. With `stale`, the backup holds what this node has applied, and no
+    quorum is asked. `skip_damaged` implies `stale`, and leaves out damaged keys.
     """
 
     stale: bool = False
@@ -350,7 +352,7 @@ class DeleteOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op",
 
 
 class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", tag="check", forbid_unknown_fields=True):
-    """The key must have this revision; null: it must be absent."""
+    """An operation that requires the key to have this revision. With null, the key must be absent."""
 
     revision: Revision | None
     key: str | None = None
@@ -374,10 +376,10 @@ class OperationsRequest(Mutation, frozen=True, kw_only=True):
 
 
 class RunBody(msgspec.Struct, frozen=True, kw_only=True):
-    """A runbook that is at work (`running`), or that stopped before its end.
+    """A run of a runbook that is in progress (`running`), or that stopped before its end.
 
-    `text`: which one, by whom, and at which step. `nodes`: those that it works on at present.
-    `command`: what to type to finish it if it has stopped.
+    `text` says which runbook it is, who started it, and which step it has reached. `nodes` are the
+    nodes that it is working on. `command` is what to type to finish a stopped run.
     """
 
     id: str
@@ -391,8 +393,9 @@ class RunBody(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScrubBody(msgspec.Struct, frozen=True):
-    """The last scrub: when it ended, the entry after which it read the state, and how the other voters
-    compared. `not_comparable`: they run another program. `missing`: they gave no digest.
+    """The last scrub: when it finished, the entry after which it read the state, and how the other
+    voters compared. The voters in `not_comparable` run another program, and the voters in `missing`
+    gave no digest.
     """
 
     finished_at: str
@@ -493,9 +496,9 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class HealthLimits(msgspec.Struct, frozen=True):
-    """The limits that `raftctl health` applies. A node may lag by `lag_max` entries, and a leader may
-    be without contact to a quorum for `quorum_silent_ms_max`. `accepted_alarms` do not degrade
-    health. `step_alarms` are expected on the nodes that a runbook works on.
+    """The limits that `raftctl health` applies. A node may lag by `lag_max` entries, and a leader
+    may be without contact to a quorum for `quorum_silent_ms_max`. `accepted_alarms` do not degrade
+    health. `step_alarms` are expected on the nodes that a runbook is working on.
     """
 
     lag_max: int
@@ -525,8 +528,9 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ActionReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of an action. `changed` false: the wanted state already existed. `observed` false:
-    accepted, but its effect was not seen before the wait ended.
+    """The result of an action. `changed` is false if the requested state already existed.
+    `observed` is false if the action was accepted, but its effect was not seen before the wait
+    ended.
     """
 
     action: str
@@ -563,8 +567,8 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NewClusterReply(msgspec.Struct, frozen=True):
-    """Continue at `received_bytes`. `cluster_id`: the cluster that began with the backup; null
-    until the backup is complete.
+    """The progress of an upload. Continue at `received_bytes`. `cluster_id` names the cluster that
+    began with the backup, and is null until the backup is complete.
     """
 
     received_bytes: int
@@ -591,7 +595,9 @@ class RestoreReply(msgspec.Struct, frozen=True):
 
 
 class RetiredBody(msgspec.Struct, frozen=True):
-    """A directory with retired data. `kept`: why it must not be removed; null: it may."""
+    """A directory with retired data. `kept` says why the directory must not be removed, and is null
+    if it may be removed.
+    """
 
     name: str
     size_bytes: int
@@ -604,7 +610,7 @@ class RetiredList(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """The last lines of the audit log, oldest first. `complete`: it has no older ones."""
+    """The last lines of the audit log, oldest first. `complete` is true if the log has no older lines."""
 
     items: list[dict[str, Any]]
     complete: bool

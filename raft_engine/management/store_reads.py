@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Counts(NamedTuple):
-    """What a status says of the store. `lock`: that of the runbooks."""
+    """What a status reports about the store. `lock` is the cluster lock of the runbooks."""
 
     keys: int
     data_bytes: int
@@ -77,8 +77,8 @@ def check_absence_is_proved(store: KeyValueStore) -> None:
 def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     """Refuse a write that needs damaged data, on a damaged node that still serves.
 
-    Once the entry is in the log, the node could neither skip it nor apply it. A file without page
-    checksums is damaged row by row, so there an unconditional write repairs its key.
+    Once such an entry is in the log, the node could neither skip it nor apply it. In a file without
+    page checksums, damage affects single rows, so an unconditional write repairs its key.
 
     Raises:
         Damaged: Nothing was written.

@@ -1,5 +1,6 @@
-"""Compares the members' addresses in `open_raft` with those in the cluster's configuration. The
-former are used only to form the cluster.
+"""Compares the addresses passed to `open_raft` with the addresses in the cluster's membership.
+
+The addresses of `open_raft` are used only to form the cluster.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ logger = logging.getLogger("raft_engine.node")
 
 
 def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) -> list[Alarm]:
-    """Return an alarm for each member whose raft address in the cluster's configuration differs
-    from that in `open_raft`.
+    """Return an alarm for each member whose raft address in the membership differs from the address
+    passed to `open_raft`.
     """
     nodes = seen.membership.membership.nodes
     return [
         Alarm(
             "address_differs",
-            f"open_raft names {given[node_id].raft} for node {node_id}, the cluster has {known.raft} and goes on with that",
+            f"open_raft names {given[node_id].raft} for node {node_id}, but the cluster has {known.raft} and keeps using that address",
             Hint(run("if the node has moved", "raftctl member set-address", f"{node_id}={given[node_id].raft},URL")),
             node_id,
         )
@@ -43,9 +44,9 @@ def log_differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddres
 
 
 async def add_management_addresses(raft: Raft, given: Mapping[NodeId, NodeAddress], _term: Term) -> None:
-    """Add missing management addresses of members to the cluster's configuration. Runs on the
-    leader.
-    A cluster may have been formed before the application had these addresses.
+    """On the leader, add missing management addresses to the membership.
+
+    The cluster may have been formed before the application had management endpoints.
     """
     nodes = raft.metrics().membership.membership.nodes
     missing: dict[int, NodeAddress] = {

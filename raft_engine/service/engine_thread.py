@@ -24,10 +24,14 @@ P = ParamSpec("P")
 
 
 class EngineThread:
-    """Runs until `stop`. The process may end without it."""
+    """A daemon thread with an event loop, which runs until `stop`."""
 
     def __init__(self) -> None:
-        """Raises: ConfigError: threads are greenlets in this process."""
+        """Start the thread.
+
+        Raises:
+            ConfigError: Gevent or eventlet has replaced threads in this process.
+        """
         _refuse_greenlets()
         self._process = os.getpid()
         self._stopping = asyncio.Event()
@@ -40,7 +44,7 @@ class EngineThread:
         asyncio.set_event_loop(self._loop)
         self._loop.run_until_complete(self._stopping.wait())
         rest = asyncio.all_tasks(self._loop)
-        if rest:  # who waits for the end learns of it
+        if rest:  # let the callers that wait for these tasks see the cancellation
             _, rest = self._loop.run_until_complete(asyncio.wait(rest, timeout=LAST_WORD_S))
         for task in rest:
             task.cancel()
@@ -49,15 +53,17 @@ class EngineThread:
         self._loop.close()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` on the engine's loop. Return its result. Blocks.
+        """Run `work` on the engine's loop, and block until its result is known.
 
-        Raises: Stopped: the loop has ended. RuntimeError: the call could never be answered.
+        Raises:
+            Stopped: The loop has stopped.
+            RuntimeError: The call could never be answered.
         """
         check_process(self._process)
         if current_thread() is self._thread:
             raise RuntimeError(
-                "a blocking call in the engine's own thread would wait for itself; in a state machine or the function "
-                "of read, use the state directly, and in raft.run, await the handle that the function gets"
+                "a blocking call in the engine's own thread would wait for itself; in a state machine or a function "
+                "passed to read(), use the state directly; in raft.run(), await the handle that the function receives"
             )
         future = submit(work, self._loop)
         try:
@@ -67,20 +73,24 @@ class EngineThread:
             raise
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` on the engine's loop. Return its result. Raises: Stopped."""
+        """Run `work` on the engine's loop, and return its result.
+
+        Raises:
+            Stopped: The loop has stopped.
+        """
         return await awaited_result_of(submit(work, self._loop), self._loop.is_closed)
 
     def stop(self) -> None:
-        """End the loop and the thread, and cancel the tasks that still run. Blocks. Several threads
-        may call it at once.
+        """Cancel the remaining tasks, and stop the loop and the thread. This blocks. Several
+        threads may call it at once.
         """
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)
         self._thread.join()
 
     def work_without_threads(self) -> None:
-        """Run blocking work on the loop itself: no thread can be started while the interpreter
-        ends.
+        """Run blocking work on the loop itself, because no thread can be started while the
+        interpreter exits.
         """
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._loop.set_default_executor, _Inline(1))
@@ -99,7 +109,11 @@ class _Inline(ThreadPoolExecutor):
 
 
 def _refuse_greenlets() -> None:
-    """Raises: ConfigError: the engine's loop would run in a greenlet, and block all others."""
+    """Check that threads are real threads.
+
+    Raises:
+        ConfigError: The engine's loop would run in a greenlet, and block all other greenlets.
+    """
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
         raise ConfigError(

@@ -14,7 +14,7 @@ from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.metrics import RaftMetrics, ServerState
 
 LOOK_S = 1.0
-"""An engine that cannot start again does not report it."""
+"""How often to poll for a failure, because an engine that fails to restart sends no notification."""
 
 
 class EnginesWatch:
@@ -23,10 +23,10 @@ class EnginesWatch:
     """
 
     def __init__(self, failure: Callable[[], str | None]) -> None:
-        """
+        """Create the watch before the first engine starts.
+
         Args:
-            failure: returns why there is no engine and none will follow by itself; None: all is
-                well.
+            failure: Returns why the node has no engine and will not start one by itself, or None.
         """
         self.failure = failure
         self._home = Home()
@@ -43,7 +43,7 @@ class EnginesWatch:
         self._notify()
 
     def close(self) -> None:
-        """End: no other engine follows."""
+        """Record that no other engine will follow."""
         self._is_closed = True
         self._notify()
 
@@ -85,8 +85,6 @@ class EnginesWatch:
         return self.current()
 
     async def wait_over(self) -> None:
-        """Return when the last engine has ended, because the node was closed or the engine
-        failed.
-        """
+        """Return when the last engine has stopped, because the node was closed or the engine failed."""
         while self.current().state is not ServerState.SHUTDOWN:
             await self.wait_change(self.version, 3600)

@@ -32,14 +32,19 @@ _NOT_DONE = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCod
 
 
 class _Attempt:
-    """`is_sent`: a leader may have accepted the write. `trouble`: why the last attempt failed."""
+    """The state of a write across its attempts.
+
+    Attributes:
+        is_sent: Whether a leader may have accepted the write.
+        trouble: Why the last attempt failed.
+    """
 
     is_sent = False
     trouble: RaftError | None = None
 
 
 class Forwarder:
-    """One for each node, used on its event loop."""
+    """Forwards the writes of one node. It is used on that node's event loop."""
 
     def __init__(
         self,
@@ -51,9 +56,10 @@ class Forwarder:
         is_closed: Callable[[], bool],
         no_leader: Callable[[str], RaftError],
     ) -> None:
-        """
+        """Create the forwarder.
+
         Args:
-            cluster: returns name and id of the cluster.
+            cluster: Returns the name and id of the cluster.
         """
         self._raft = raft
         self._is_closed = is_closed
@@ -71,8 +77,10 @@ class Forwarder:
     async def write(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
         """Return when `data` is durable on a quorum and applied on this node.
 
-        Raises: ForwardToLeader, Overloaded, Rejected: the write was not done. OutcomeUnknown: it
-        may have been done. Fatal.
+        Raises:
+            ForwardToLeader, Overloaded, Rejected: The write was not applied.
+            OutcomeUnknown: The write may have been applied.
+            Fatal: The engine has stopped.
         """
         attempt = _Attempt()
         number = self._results.begin(self._raft.metrics().applied.index)
@@ -88,7 +96,7 @@ class Forwarder:
             if isinstance(attempt.trouble, TransportError):
                 cause = cause or str(attempt.trouble)
             because = f": {cause}" if cause else ""
-            raise self._no_leader(f"no leader took the write in time{because}; it was not done") from error
+            raise self._no_leader(f"no leader took the write in time{because}; the write was not applied") from error
         finally:
             self._results.end(number)
 
@@ -108,8 +116,10 @@ class Forwarder:
             await self._raft.wait_change(self._raft.version, RETRY_S)
 
     async def _pass_on(self, address: str, data: bytes, attempt: _Attempt) -> WriteOutcome:
-        """Forward a write. Raises: TransportError, ForwardToLeader, Overloaded: the write was not
-        done.
+        """Forward a write to the leader.
+
+        Raises:
+            TransportError, ForwardToLeader, Overloaded: The write was not applied.
         """
         connection = await self._connected(address)
         attempt.is_sent = True
@@ -119,7 +129,7 @@ class Forwarder:
         result = await self._results.of(reply.log_id.index)
         if result is UNKNOWN:
             detail = (
-                f"the write is committed as {reply.log_id}, but this node took in a snapshot and does not know its result"
+                f"the write is committed as {reply.log_id}, but this node installed a snapshot and does not know its result"
             )
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail))
         if why := self._raft.metrics().out_of_service:
@@ -144,7 +154,12 @@ class Forwarder:
             return connection
 
     async def until_readable(self, timeout_s: float) -> None:
-        """Return when a read on this node is linearizable. Raises: Refused, Fatal."""
+        """Return when a read on this node is linearizable.
+
+        Raises:
+            Refused: No quorum confirmed the read in time.
+            Fatal: The engine has stopped.
+        """
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         while True:
@@ -161,8 +176,10 @@ class Forwarder:
 
 
 def _address_of_leader(seen: RaftMetrics) -> str:
-    """Return the leader's raft address. Raises: ForwardToLeader: a wiped node does not know it
-    yet.
+    """Return the leader's raft address.
+
+    Raises:
+        ForwardToLeader: This node was wiped, and does not know the address yet.
     """
     assert seen.leader is not None, "the caller looked"
     leader = seen.membership.membership.nodes.get(seen.leader)

@@ -81,16 +81,14 @@ class ServiceRaft(Raft):
         self._engines.switch(self._loop.watch)
 
     def use_for_state_machine(self, client: object) -> None:
-        """Give the client to a state machine that makes its own writes, such as
-        `recipes.Replicated`.
-        """
+        """Pass the client to a state machine that makes its own writes, such as `recipes.Replicated`."""
         self._client = client
         if isinstance(self.state_machine, ServedMachine):
             self.state_machine.opened(client)
 
     @property
     def is_closed(self) -> bool:
-        """Whether the node was shut down or its engine failed. No other engine follows."""
+        """Whether the node was shut down or its engine failed. In both cases no other engine will start."""
         return self._engines.current().state is ServerState.SHUTDOWN
 
     @property
@@ -105,8 +103,8 @@ class ServiceRaft(Raft):
     ) -> Coroutine[Any, Any, WriteOutcome]:
         """Write a command and wait until it is durable on a quorum and applied on this node.
 
-        Await the result. (It is not a coroutine function, as a second coroutine would slow each
-        write.)
+        Await the result. (This is not a coroutine function, because a second coroutine would slow
+        down each write.)
 
         Args:
             data: The command for the state machine.
@@ -124,7 +122,7 @@ class ServiceRaft(Raft):
         """
         if forward:
             if expect is not NOTHING_EXPECTED:
-                raise ValueError("a write that is passed on cannot have expectations of the leader")
+                raise ValueError("forward=True cannot be combined with expectations (expect=…)")
             return self._write_anywhere(data, timeout_s)
         if get_ident() == self._thread or expect is not NOTHING_EXPECTED:
             return Raft.client_write(self, data, timeout_s=timeout_s, expect=expect)
@@ -138,7 +136,7 @@ class ServiceRaft(Raft):
         return await self.forwarder.write(data, timeout_s)
 
     async def _hand_over(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
-        """Write from another event loop than the engine's."""
+        """Write from an event loop other than the engine's."""
         if not self._home.loop.is_running():
             raise self._stopped()
         self._check_data(data)
@@ -156,7 +154,9 @@ class ServiceRaft(Raft):
         raise self._error(outcome, refused)
 
     def _new_way(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
-        """Connect a further loop, and forget closed ones: a program may run one for each write."""
+        """Connect another event loop, and forget closed loops. A program may start a new loop for
+        each write.
+        """
         check_process(self._home.process)
         for known in self._ways.copy():
             if known.is_closed():
@@ -233,7 +233,7 @@ class ServiceRaft(Raft):
         return error
 
     def no_leader(self, detail: str) -> RaftError:
-        """Return the exception for a write that no leader has taken."""
+        """Return the exception for a write that no leader has accepted."""
         return self._error(Refusal(RefusalCode.NO_LEADER, detail), refused)
 
     async def wait_over(self) -> None:

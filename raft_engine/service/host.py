@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from raft_engine.management.app import ManagementApp
 
 _EXCLUDING: Final = frozenset({"not_admitted", "not_added", "data_elsewhere"})
-"""Alarms of a node that no cluster will serve until an operator acts."""
+"""The alarms of a node that stays outside every cluster until an operator acts."""
 _SUPERSEDED_HINT: Final = Hint(
     "its data is kept",
     "to bring this machine into that cluster, stop the node, move its directory away, start it with an empty one",
@@ -45,10 +45,11 @@ class ApplicationHost(Host):
     program = ""
 
     def __init__(self, state_machine: MachineSource, *, is_open: bool = False) -> None:
-        """
+        """Create the host.
+
         Args:
-            state_machine: The state machine, or what creates it.
-            is_open: Whether clients of other machines may use a mounted endpoint without a token.
+            state_machine: The state machine, or a class or function that creates it.
+            is_open: Whether clients on other machines may use a mounted endpoint without a token.
         """
         self.forwarded = self._take_forwarded
         self._source = state_machine

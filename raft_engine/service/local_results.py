@@ -9,22 +9,24 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import LogId
 
 UNKNOWN = object()
-"""The result of an entry that was replaced by a snapshot."""
+"""Stands for the result of an entry that this node never applied, because a snapshot replaced it."""
 
 
 class LocalResults:
-    """Keeps results from the start of the oldest open write. `note` and `skip` may be called in any
-    thread.
+    """Keeps the results of all entries since the oldest forwarded write that is still in progress.
+
+    `note` and `skip` may be called in any thread.
     """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, int] = {}
-        """Number of the write -> the last applied entry at its start. The first value is the
-        lowest."""
+        """For each write in progress, the last applied entry when the write began. The first value
+        is the lowest.
+        """
         self._number = 0
         self._by_index: dict[int, object] = {}
-        """In the order of the log."""
+        """The results by index, in the order of the log."""
         self._skipped_to = 0
         self._changed = asyncio.Event()
         self._is_watched = False

@@ -50,20 +50,22 @@ def new_cluster(
     plan: str | Path | None = None,
     cluster: str = "raft",
 ) -> Path | None:
-    """Make a stopped node the first member of a new cluster, from a backup or a recovery plan.
+    """Make a stopped node the initial member of a new cluster, from a backup or a recovery plan.
 
-    `open_raft` can then start it. Give either `backup` or `plan`.
+    `open_raft` can then start the node. Pass either `backup` or `plan`.
 
     Args:
         directory: The node's data directory.
         node_id: The id of this node.
         address: The `host:port` on which this node listens for other nodes.
-        state_machine: An empty state machine that can load the state. Do not use it afterwards.
-            Or a class or function as in `open_raft`, which a `DurableStateMachine` needs for a
-            `plan`: it gets a directory with a copy of the node's files.
+        state_machine: An empty state machine that can load the state, and that you do not use
+            afterwards. You may also pass a class or function, as in `open_raft`. A
+            `DurableStateMachine` with a `plan` must be passed that way, and gets a directory with a
+            copy of the node's files.
         backup: A file that `Raft.backup` has written.
-        plan: A file that `raftctl recover plan` has written. Call this function with it on every
-            remaining node; the others join the new cluster.
+        plan: A file that `raftctl recover plan` has written. Call this function with the plan on
+            every remaining node. The plan says which node begins the new cluster, and the other
+            nodes join it.
         cluster: The name of the cluster.
 
     Returns:

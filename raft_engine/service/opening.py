@@ -26,7 +26,9 @@ from raft_engine.types.membership import NodeAddress
 logger = logging.getLogger("raft_engine.node")
 
 SILENT_S = 3.0
-"""Members of a cluster that start together find each other within this time."""
+"""How long the first start waits before it logs which members are missing. Members that start
+together need less time.
+"""
 
 
 async def open_raft(
@@ -48,35 +50,37 @@ async def open_raft(
 ) -> ServiceRaft:
     """Open or create a data directory, and start a node on it.
 
-    Every first member of a cluster calls this with the same `members`.
+    Every initial member of a cluster calls this with the same `members`.
 
     Args:
         directory: The node's data directory.
         node_id: The id of this node.
-        members: The first members, including this node: for each, its raft address `host:port`, or
-            a `Member` that also has the URL of its management endpoint. They count only when the
-            cluster is formed.
-        state_machine: An object, which is called on the current event loop; or a class or function
-            that creates one, and then the engine runs in its own thread. If it takes an argument,
-            it gets a directory for the state, which a wipe removes.
+        members: The initial members, including this node. Each is a raft address `host:port`, or a
+            `Member` that also has the URL of its management endpoint. They are used only to form
+            the cluster.
+        state_machine: An object, which is called on the current event loop. Or a class or function
+            that creates the object, in which case the engine runs in its own thread. If the class
+            or function takes an argument, it gets a directory for the state, which a wipe removes.
         cluster: The name of the cluster, the same on every node.
-        config: The engine's settings; by default `Config()`.
+        config: The engine's settings. The default is `Config()`.
         management: The `host:port` on which the node listens for raftctl. With None, raftctl can
             use only `management_app`.
-        tls: The settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`. All
-            members and the management endpoint then speak TLS. New files are used without a
+        tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`. All
+            members and the management endpoint then use TLS. Changed files take effect without a
             restart.
         tokens: The file with the tokens for the management endpoint. It is read again when it
             changes.
         allowed_hosts: Further host names by which clients call the management endpoint.
-        trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption,
-            and without a token if there is no `tokens` file, even with `tls`. The node then raises
-            the alarm `insecure_plaintext` or `insecure_anyone`.
-        wait_s: How long the first start waits for the other members; None waits until all of them
-            run. The cluster forms in any case as soon as they do.
-        scrub_interval_s: The longest time between two comparisons of this node's state with those of
-            the others. 0 switches them off, for a state machine whose snapshots of equal states differ.
+        trusted_proxies: The addresses or networks of proxies whose `X-Forwarded-For` header names
+            the client.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+            If there is no `tokens` file, they also need no token, even with `tls`. The node then
+            raises the alarm `insecure_plaintext` or `insecure_anyone`.
+        wait_s: How long the first start waits for the other members. None waits until all of them
+            run. In either case, the cluster forms as soon as all members run.
+        scrub_interval_s: The longest time between two comparisons of this node's state with the
+            states of the other nodes. 0 switches the comparisons off. Use 0 if equal states can
+            give different snapshots.
 
     Returns:
         The running node. Its `shutdown` closes everything.
@@ -116,7 +120,7 @@ async def open_raft(
 
 
 async def open_here(given: Arguments, state_machine: MachineSource, wait_s: float | None) -> ServiceRaft:
-    """Do what `open_raft` does, with the engine on the current event loop."""
+    """Implement `open_raft` with the engine on the current event loop."""
     config = node_config_of(given)
     members = config.bootstrap or {}
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
@@ -138,12 +142,12 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
 
 
 async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], wait_s: float | None) -> None:
-    """Return when the cluster is formed, or when the time is up."""
+    """Return when the cluster is formed, or after the timeout."""
     settled = asyncio.ensure_future(node.member.settled())
     try:
         if wait_s != 0 and not (await asyncio.wait([settled], timeout=min(SILENT_S, wait_s or SILENT_S)))[0]:
             logger.warning(
-                "open_raft waits until all first members run: %s (hint: with wait_s=0 it returns at once)",
+                "open_raft waits until all initial members run: %s (hint: with wait_s=0 it returns at once)",
                 ", ".join(f"{node_id} at {address.raft}" for node_id, address in members.items()),
             )
             await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))

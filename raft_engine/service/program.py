@@ -15,7 +15,8 @@ from raft_engine.storage.interface import StateMachine
 def program_of(machine: StateMachine) -> str:
     """Return a name that changes with the state machine's version.
 
-    A replicated class names its own version. For any other, the source files of its class and its bases count.
+    A replicated class names its own version. For any other state machine, the name is derived from
+    the source files of its class and base classes.
     """
     if isinstance(machine, ServedMachine):
         return machine.raft_program()
@@ -27,7 +28,9 @@ def program_of(machine: StateMachine) -> str:
 
 @functools.cache
 def _hash_of_source(kind: type) -> bytes:
-    """Return the hash of a class's file. It is read once, because a deployment may replace it while the old code runs."""
+    """Return the hash of a class's source file. The file is read only once, because a deployment
+    may replace it while the old code runs.
+    """
     if kind.__module__.partition(".")[0] in {"raft_engine", "abc", "typing"}:
         return b""  # the snapshot of a class does not depend on the release of the engine or of Python
     try:

@@ -18,12 +18,13 @@ from raft_engine.types.metrics import ServerState
 from raft_engine.types.reply import Reply
 
 CHECK_S: Final = 0.25
-"""How often queries are run while nothing is applied: the result of some depends on the time."""
+"""How often the queries run while no entry is applied. The results of some queries depend on the time."""
 BUSY_PAUSE: Final = 10
-"""The pause after running all queries is this multiple of the time that they took, so that they
-get a tenth of a busy node."""
+"""The pause after running all queries is this multiple of the time that they took, so they use
+about a tenth of a busy node's time.
+"""
 IDLE_PAUSE: Final = 200
-"""The same while nothing is applied."""
+"""The multiple that replaces `BUSY_PAUSE` while no entry is applied."""
 PAUSE_MIN_S: Final = 0.002
 PAUSE_MAX_S: Final = 2.0
 
@@ -41,7 +42,8 @@ class QueryWatch:
     """Runs all waiting queries of a node in one task. Used on the engine's event loop."""
 
     def __init__(self, raft: Raft, look: Read, results: LocalResults) -> None:
-        """
+        """Create the watch.
+
         Args:
             look: Calls a function with the state machine, without asking a quorum.
         """
@@ -52,11 +54,11 @@ class QueryWatch:
         self._task: asyncio.Task[None] | None = None
 
     async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply | None:
-        """Return the reply to a query when its result is no longer `unless`. Call this after a
+        """Return the reply to a query once its result differs from `unless`. Call this after a
         linearizable read.
 
         Returns:
-            None if the time is up, or if this node may miss changes, as its leader is gone.
+            None after the timeout, or if this node has lost its leader and so may miss changes.
         """
         changed: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
         self._waiting[changed] = _Waiting(data, unless, self._raft.metrics().leader, may_take_long)
@@ -92,7 +94,7 @@ class QueryWatch:
 
 
 def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Reply | None], float]:
-    """Return the reply to each distinct query, and the processor time that they took."""
+    """Return the reply to each distinct query, and the CPU time that the queries took."""
     begun = time.thread_time()
     replies: dict[bytes, Reply | None] = dict.fromkeys(query.data for query in waiting.values())
     for data in replies:

@@ -22,10 +22,12 @@ _METHODS: Final = ("applied", "apply", "snapshot", "restore")
 
 
 def load_class(name: str) -> MachineSource:
-    """Import the state machine `MODULE:CLASS` or `Shared`. Modules are also found in the working
-    directory, as with gunicorn and uvicorn.
+    """Import the state machine `MODULE:CLASS` or `Shared`.
 
-    Raises: ConfigError.
+    As with gunicorn and uvicorn, the module is also looked for in the working directory.
+
+    Raises:
+        ConfigError: The class cannot be imported, or is not a state machine.
     """
     if name != "Shared" and ("/" in name or not all(name.partition(":"))):
         raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
@@ -42,7 +44,11 @@ def load_class(name: str) -> MachineSource:
 
 
 def state_kind_named(name: str) -> StateKind:
-    """Describe the class `name` for a new cluster. Raises: ConfigError."""
+    """Describe the class `name` for a new cluster.
+
+    Raises:
+        ConfigError: The class cannot be imported or used.
+    """
     state_machine = load_class(name)
     try:
         return state_kind_of(state_machine)
@@ -56,7 +62,8 @@ def check_same_kind(data_dir: Path, name: str | None) -> None:
     Args:
         name: The value of --state-machine.
 
-    Raises: WrongDirectory.
+    Raises:
+        WrongDirectory: The directory holds the other kind of data.
     """
     directory = data_dir / STATE_MACHINE_DIRECTORY
     try:

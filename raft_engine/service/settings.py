@@ -103,7 +103,9 @@ def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
     plaintext = f"{endpoint} can be reached from other machines, without encryption"
     anyone = f"every client that reaches {endpoint} has all permissions"
     if exposure.plaintext_management and not is_accepted:
-        raise ConfigError(f"{plaintext}; pass tls=…, listen on 127.0.0.1, or accept that with insecure_allow_plaintext=True")
+        raise ConfigError(
+            f"{plaintext}; pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
+        )
     if exposure.admits_anyone and not is_accepted:
         raise ConfigError(f"{anyone}; pass tokens=FILE")
     risks = []

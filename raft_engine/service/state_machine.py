@@ -1,8 +1,11 @@
-"""Wraps an application's state machine for the engine. It hides raftctl's entries and creates a new
-machine when the state must be replaced.
+"""Wraps an application's state machine for the engine.
 
-A snapshot consists of the application's chunks. If the cluster has keys of raftctl, one chunk comes
-before them: `MARK`, then these keys. docs/internals/formats.md has the details.
+The wrapper hides raftctl's entries from the application, and a new machine is created when the
+state must be replaced.
+
+A snapshot consists of the application's chunks. If the cluster holds keys of raftctl, the snapshot
+begins with one more chunk: `MARK`, followed by those keys. docs/internals/formats.md has the
+details.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from raft_engine.types.reply import Reply
 MachineSource = StateMachine | Callable[[], StateMachine] | Callable[[Path], StateMachine]
 _BLANK = int(EntryKind.BLANK)
 SLOW_S = 0.02
-"""Less than a heartbeat interval."""
+"""Work that takes longer than this is moved off the event loop. It is less than a heartbeat interval."""
 LARGE_BYTES = 64 * 1024
 """A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
 T = TypeVar("T")
@@ -42,9 +45,11 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class ServedMachine:
-    """The base of a state machine that makes its own writes and answers other processes:
-    `recipes.Replicated`. These hooks are called only on its subclasses, so every other state
-    machine may use their names for something else.
+    """The base class of a state machine that makes its own writes and answers other processes
+    (`recipes.Replicated`).
+
+    These hooks are called only on subclasses, so any other state machine may use the same names for
+    its own purposes.
     """
 
     @abstractmethod
@@ -53,19 +58,27 @@ class ServedMachine:
 
     @abstractmethod
     async def announce(self, raft: Any) -> None:
-        """Write what the cluster needs to know of this node. It runs on the engine's loop after each start."""
+        """Write this node's versions and program to the log. This runs on the engine's loop after
+        each start.
+        """
 
     @abstractmethod
     def raft_prepare(self) -> None:
-        """Check the state before the first entry. Raises: TypeError: it cannot be replicated."""
+        """Check the state before the first entry.
+
+        Raises:
+            TypeError: The state cannot be replicated.
+        """
 
     @abstractmethod
     def raft_content(self) -> Iterator[bytes]:
-        """Return the state for its digest. Unlike a snapshot, it is the same in every release."""
+        """Return the bytes that the digest covers. Unlike a snapshot, they are the same in every release."""
 
     @abstractmethod
     def raft_program(self) -> str:
-        """Return a fingerprint of the class. Only nodes with the same one have comparable digests."""
+        """Return a fingerprint of the class. Digests are comparable only between nodes with the
+        same fingerprint.
+        """
 
     @abstractmethod
     def raft_is_upgrading(self) -> bool:
@@ -73,11 +86,15 @@ class ServedMachine:
 
     @abstractmethod
     def raft_application(self, raft: Any) -> Application:
-        """Return what carries out the calls of other processes, through the handle `raft`."""
+        """Return the object that carries out the calls of other processes through the handle `raft`."""
 
     @abstractmethod
     def raft_query(self, data: bytes) -> Reply:
-        """Run an encoded query, inside `raft.read`. Raises: Rejected: it is not valid."""
+        """Run an encoded query, inside `raft.read`.
+
+        Raises:
+            Rejected: The query is not valid.
+        """
 
 
 class InThread(Generic[T]):
@@ -102,14 +119,15 @@ class ServiceMachine:
         has_own_loop: bool = False,
         views_in_thread: bool = False,
     ) -> None:
-        """
+        """Wrap a state machine.
+
         Args:
-            has_own_loop: whether only the engine uses its event loop. Then a slow state machine is
-                moved to a thread.
-            views_in_thread: whether `snapshot` of the application is called in a thread, as it may
-                take long.
-            results: gets the result of each entry.
-            keys_file: stores raftctl's keys if the application stores its own state.
+            has_own_loop: Whether only the engine uses its event loop. If so, a slow state machine
+                is moved to a thread.
+            views_in_thread: Whether the application's `snapshot` may take long, and so is called in
+                a thread.
+            results: Receives the result of each entry.
+            keys_file: The file for raftctl's keys, if the application stores its own state.
         """
         self.inner = inner
         self._served = inner if isinstance(inner, ServedMachine) else None
@@ -121,11 +139,13 @@ class ServiceMachine:
         self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
         self._gate = Lock()  # a digest may be requested while a thread applies entries
         self._turn = asyncio.Lock()
-        """Held while `look` uses a thread. Further reads wait here, and take no threads of the loop."""
+        """Held while `look` uses a thread. Further reads wait for this lock, so they do not use up
+        the loop's threads.
+        """
         self.is_slow = False
         self._inner_applied = BEFORE_LOG
-        """The last entry that the application has. `keys.last_applied` follows once its digest is
-        marked.
+        """The last entry that the application has applied. `keys.last_applied` catches up once the
+        digest request of that entry is recorded.
         """
         for name in _OPTIONAL:
             if callable(getattr(inner, name, None)):
@@ -142,7 +162,7 @@ class ServiceMachine:
         return applied
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        """Apply entries. For an entry of raftctl, the application gets a blank one without data."""
+        """Apply entries. In place of an entry of raftctl, the application gets a blank entry."""
         blanks = [at for at, entry in enumerate(entries) if entry.kind == _BLANK]
         ours = [at for at in blanks if is_marked(entries[at]) or entries[at].data == MARK_DATA]
         results: list[object] = []
@@ -204,13 +224,17 @@ class ServiceMachine:
             work.exception()  # the caller may be gone
 
     def _leave_loop(self) -> None:
-        """Raises: NeedsThread: this is the event loop, and the next step may take long."""
+        """Make sure that the next step, which may take long, does not run on the event loop.
+
+        Raises:
+            NeedsThread: The caller is on the event loop.
+        """
         if get_ident() == self._loop_thread:
             raise NeedsThread
 
     def _apply_marked(self, entry: Entry) -> object:
-        """Apply an entry of raftctl. Its keys must be stored before the application stores that the
-        entry is applied.
+        """Apply an entry of raftctl. The keys must be stored before the application records the
+        entry as applied.
         """
         result = self.keys.apply_marked(entry)
         self._save_keys()
@@ -229,10 +253,10 @@ class ServiceMachine:
             raise
         except Exception as error:  # the state is unchanged, so a digest is no reason to stop
             self.keys.known_damage.record_error(error)
-            logger.exception("the state machine gave no snapshot for the digest at %s", log_id)
+            logger.exception("the state machine failed to take the snapshot for the digest at %s", log_id)
 
     def _take_content(self) -> tuple[LogId, Iterator[bytes]]:
-        """Return the application's state, and the last entry that it has."""
+        """Return the application's state, and the last entry that the state includes."""
         with self._gate:
             return self._inner_applied, self.inner.snapshot() if self._served is None else self._served.raft_content()
 
@@ -267,7 +291,9 @@ class ServiceMachine:
 
 
 class DurableServiceMachine(ServiceMachine, DurableStateMachine):
-    """The same for an application that supports points. raftctl's keys are saved with each change."""
+    """A `ServiceMachine` for an application that supports checkpoint snapshots. raftctl's keys are
+    saved with each change.
+    """
 
     def make_durable(self) -> int:
         assert isinstance(self.inner, DurableStateMachine)
@@ -281,36 +307,39 @@ def _joined(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def is_object(source: MachineSource) -> bool:
-    """Return whether `source` is a state machine. Otherwise, it creates one."""
+    """Return whether `source` is a state machine, as opposed to a class or function that creates one."""
     return not isinstance(source, type) and hasattr(source, "apply")
 
 
 class MachineMaker:
-    """Creates a state machine for each engine of a node. If the application passed an object, it is
-    emptied and used again.
+    """Creates a state machine for each engine of a node. If the application passed an object, that
+    object is emptied and reused.
     """
 
     def __init__(self, source: MachineSource, directory: Path, results: LocalResults | None = None) -> None:
-        """
+        """Remember how to create the state machine.
+
         Args:
-            results: gets the result of each entry; None: no engine uses the state machine.
-            directory: passed to a class or function that takes an argument. A wipe removes it with
-                its content.
+            results: Receives the result of each entry. None if no engine will use the state
+                machine.
+            directory: Passed to a class or function that takes an argument. A wipe removes this
+                directory with its contents.
         """
         self._source: Any = source
         self._directory = directory
         self._results = results
         self._is_made = is_object(source)
         self._kept: StateMachine | None = None
-        """The one object for all engines, if the application may hold a reference to it."""
+        """The object that all engines share, if the application may hold a reference to it."""
         self._empty: list[bytes] | None = None
         self._machine: ServiceMachine | None = None
 
     def make(self) -> ServiceMachine:
         """Return the state machine for an engine that will start.
 
-        Raises: ConfigError: the object still has the state of the previous engine and cannot be
-        emptied.
+        Raises:
+            ConfigError: The object still has the state of the previous engine and cannot be
+                emptied.
         """
         if self._kept is None:
             source = self._source if self._is_made else self._source(*self._arguments())
@@ -324,14 +353,18 @@ class MachineMaker:
         return self._machine
 
     def _empty_again(self, source: StateMachine) -> None:
-        """Restore the state that the object had before its first engine. Raises: ConfigError."""
+        """Restore the state that the object had before its first engine.
+
+        Raises:
+            ConfigError: No snapshot of that state could be taken.
+        """
         if self._machine is None:
             self._empty = _content(source)
         elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(source, ServedMachine):
             if self._empty is None:
                 raise ConfigError(
                     "the engine cannot start again with the same state machine object, whose snapshot() failed when it was empty; "
-                    "pass open_raft a class or function that makes one"
+                    "pass a class or function to open_raft instead of an object"
                 )
             source.restore(iter(self._empty), BEFORE_LOG)
 

@@ -21,7 +21,10 @@ T = TypeVar("T")
 
 
 class SyncRaft:
-    """One running engine. It ends with `shutdown`, with a `with` block, or with the program."""
+    """A running engine whose methods block.
+
+    The engine stops at `shutdown`, at the end of a `with` block, or when the program exits.
+    """
 
     def __init__(self, thread: EngineThread, raft: ServiceRaft) -> None:
         self.raft = raft
@@ -46,9 +49,9 @@ class SyncRaft:
             The entry's log id, and the result of this node's state machine.
 
         Raises:
-            ForwardToLeader, Overloaded, Rejected: The write was not done.
-            OutcomeUnknown: It may have been done.
-            Fatal: The engine has ended.
+            ForwardToLeader, Overloaded, Rejected: The write was not applied.
+            OutcomeUnknown: The write may have been applied.
+            Fatal: The engine has stopped.
         """
         return self.run(lambda raft: raft.client_write(data, timeout_s=timeout_s, forward=True))
 
@@ -96,17 +99,19 @@ class SyncRaft:
         if self._is_over:
             raise Stopped("the engine was shut down")
         if self._reading.get():
-            raise RuntimeError("the function of read must not call the engine, which waits for it; use its argument")
+            raise RuntimeError(
+                "a function passed to read() must not call the engine, because the engine waits for it; use the function's argument"
+            )
         return self._thread.call(lambda: work(self.raft))
 
     def metrics(self) -> RaftMetrics:
-        """Return the current metrics of the engine, or the last ones after its end."""
+        """Return the current metrics of the engine, or the last metrics if the engine has stopped."""
         return self.raft.metrics()
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows. In the thread in which `while_leading` runs
-        its work, it is `leads(token)`.
+        """Whether this node believes that it leads. Inside the work of `while_leading`, this is the
+        same as `leads(token)`.
         """
         token = self.working_for.get()
         return self.raft.is_leader if token is None else self.leads(token)
@@ -123,8 +128,10 @@ class SyncRaft:
         return leads_since(self.metrics()) == token
 
     def shutdown(self) -> None:
-        """Transfer leadership and end the engine. Does nothing if it has ended. May be called from
-        several threads, `atexit` and signal handlers.
+        """Transfer leadership and stop the engine.
+
+        Nothing happens if the engine has already stopped. The method may be called from several
+        threads, from `atexit` and from signal handlers.
         """
         if self._is_over or os.getpid() != self._process:
             return
@@ -137,7 +144,7 @@ class SyncRaft:
     def _at_exit(self) -> None:
         if os.getpid() == self._process:
             self._thread.work_without_threads()
-            # no acknowledged write depends on this
+            # An error is harmless here, because no acknowledged write depends on a clean shutdown.
             with contextlib.suppress(RaftError, RuntimeError):
                 self.shutdown()
 

@@ -1,6 +1,4 @@
-"""Transfers writes from other event loops to that of the engine, and their outcomes back, in
-batches.
-"""
+"""Passes writes from other event loops to the engine's loop, and passes their outcomes back, in batches."""
 
 from __future__ import annotations
 
@@ -14,7 +12,9 @@ from raft_engine.types.outcomes import Refusal, WriteOutcome
 
 
 class HandedOverWrites:
-    """Connects one caller's loop with the engine's. Each side empties the queue of the other."""
+    """Connects one caller's loop with the engine's loop. Each side empties the queue that the other
+    side fills.
+    """
 
     def __init__(self, submit: Callable[[bytes, WriteDone], object], engine_loop: asyncio.AbstractEventLoop) -> None:
         self._submit = submit
@@ -24,10 +24,11 @@ class HandedOverWrites:
         self._deadlines = Deadlines(self._caller_loop)
 
     def begin(self, data: bytes, timeout_s: float | None) -> asyncio.Future[WriteOutcome | Refusal]:
-        """Send a write. Call this on the caller's loop, and `end` after the wait.
+        """Send a write. Call this on the caller's loop, and call `end` after waiting for the
+        future.
 
-        The future raises TimeoutError if there is no outcome within `timeout_s`, and whatever
-        submitting the write has raised.
+        The future raises `TimeoutError` if there is no outcome within `timeout_s`. It also raises
+        any exception from submitting the write.
         """
         answer: asyncio.Future[WriteOutcome | Refusal] = self._caller_loop.create_future()
         self._deadlines.begin(answer, timeout_s)
@@ -71,7 +72,9 @@ class _Write:
 
 
 class _Queue:
-    """Writes that one thread adds and another loop takes in `woken`. One wake-up serves all."""
+    """A queue of writes that one thread fills and another thread's loop passes to `woken`. One
+    wake-up serves all queued writes.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, woken: Callable[[], None]) -> None:
         self._loop = loop

@@ -1,8 +1,8 @@
 """A listening socket that can be closed without leaking a connection.
 
-asyncio's own server accepts each connection in a task of its own; a connection accepted in the same
-turn as `close` has no owner and stays open (CPython issue 109564). Here `close` waits for those
-tasks.
+asyncio's own server accepts each connection in a separate task. A connection that is accepted in
+the same turn as `close` has no owner and stays open (CPython issue 109564). Here `close` waits for
+those tasks.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class Acceptor:
         self._opening: set[asyncio.Task[None]] = set()
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Listen; return the real host and port.
+        """Start listening, and return the real host and port.
 
         Raises:
-            OSError: It is not possible to listen on the address.
+            OSError: The address cannot be listened on.
         """
         self._loop = asyncio.get_running_loop()
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
@@ -57,7 +57,7 @@ class Acceptor:
         return str(bound[0]), int(bound[1])
 
     async def close(self) -> None:
-        """Stop listening. No protocol is made afterwards; the caller closes the existing ones."""
+        """Stop listening. No protocol is created afterwards. The caller closes the existing connections."""
         if self._loop is None or self._listener is None:
             return
         if self._pause is not None:

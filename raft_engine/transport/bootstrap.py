@@ -41,7 +41,7 @@ async def bootstrap_call(
     """Return the answer of the node at the raft address `address`.
 
     Raises:
-        TransportError: No node answers in time, or it refuses, or its certificate is that of
+        TransportError: No node answers in time, the node refuses, or its certificate belongs to
             another node.
     """
     handshake = encode_handshake(BootstrapHello(WIRE_VERSION, cluster, request))
@@ -66,8 +66,8 @@ async def identify_peer(address: str, identity: Identity, node_id: NodeId, timeo
 async def introduce(address: str, identity: Identity, node_id: NodeId, timeout_s: float) -> Reply:
     """Send this node's identity to a member's raft address, and return the reply.
 
-    The request names an incarnation that does not exist, so the receiver reports its own and ends
-    the connection.
+    The request names an incarnation that does not exist, so the receiver reports its own
+    incarnation and closes the connection.
 
     Raises:
         TransportError: No process answers in time.
@@ -90,12 +90,14 @@ async def ask_once(
     node_id: NodeId | None = None,
     reply_bytes_max: int = HELLO_BYTES_MAX,
 ) -> Reply:
-    """Send a handshake on a connection of its own, and return the reply.
+    """Send a handshake on a separate connection, and return the reply.
 
     Args:
-        node_id: the node that the certificate must name, if that is known.
+        node_id: The node that the certificate must name, if that is known.
 
-    May raise TransportError or ClosedError.
+    Raises:
+        TransportError: The node cannot be reached, or does not answer in time.
+        ClosedError: The node closed the connection instead of answering.
     """
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[Reply] = loop.create_future()

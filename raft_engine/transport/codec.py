@@ -111,7 +111,7 @@ class FrameWriter:
         """Return the frame.
 
         Raises:
-            TransportError: It would be larger than a receiver accepts.
+            TransportError: The frame would be larger than a receiver accepts.
         """
         if type(message) is AppendRequest and message.entries:
             return self.encode_append(message, message.entries)
@@ -160,8 +160,8 @@ class FrameReader:
         """Return the message of one whole frame.
 
         Raises:
-            Misaddressed: another sender or receiver; the next frame may be valid.
-            TransportError: the frame is damaged or malformed.
+            Misaddressed: The frame has another sender or receiver. The next frame may be valid.
+            TransportError: The frame is damaged or malformed.
         """
         if len(frame) < HEADER_BYTES:
             raise TransportError(f"frame of {len(frame)} bytes is shorter than a header ({HEADER_BYTES} bytes)")

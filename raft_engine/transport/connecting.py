@@ -18,7 +18,7 @@ from raft_engine.types.ids import NodeId
 
 
 class NoTlsError(TransportError):
-    """The other side speaks no TLS."""
+    """The other side does not use TLS."""
 
 
 class DistrustError(TransportError):
@@ -36,12 +36,12 @@ async def connect(
     """Return a connection to the node at `address`. The caller limits the time.
 
     Args:
-        node_id: the node that its certificate must name; None: any node of the cluster.
-        in_plaintext_too: connect in plaintext if the other side speaks no TLS and the settings
-            allow it.
+        node_id: The node that the certificate must name. None accepts any node of the cluster.
+        in_plaintext_too: Connect in plaintext if the other side does not use TLS and the settings
+            allow that.
 
     Raises:
-        OSError: It cannot be reached.
+        OSError: The node cannot be reached.
         NoTlsError, DistrustError, TransportError: The handshake failed.
     """
     loaded = tls.loaded
@@ -63,7 +63,8 @@ async def _connect_with_tls(
     node_id: NodeId | None,
 ) -> Connection:
     loop = asyncio.get_running_loop()
-    # An error is a result here: a future with an exception would refer to itself by its traceback.
+    # An error is passed as the future's result. A future with an exception would form a reference
+    # cycle through the traceback.
     opened: asyncio.Future[Connection | Exception] = loop.create_future()
 
     note = functools.partial(tls.cannot_connect, node_id)
@@ -111,7 +112,7 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
         reason = "refused_certificate"
         hint: str = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "or use whatever made it")
     else:
-        reason, hint = "wrong_name", f"give it the certificate and key of node {node_id}: tls.cert and tls.key there"
+        reason, hint = "wrong_name", f"set tls.cert and tls.key on that node to the certificate and key of node {node_id}"
     return Explanation(reason, f"{address} is refused: {why}", hint)
 
 
@@ -143,8 +144,10 @@ class _SeenError(Exception):
 
 
 async def _presented(address: str) -> Certificate | None:
-    """Return the certificate of the process at `address` without trusting it, for the error about
-    it: OpenSSL does not report what it has refused.
+    """Fetch the certificate of the process at `address` without trusting it.
+
+    The error message needs the certificate, and OpenSSL does not report a certificate that it has
+    refused.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -32,9 +32,9 @@ _TLS_HANDSHAKE: Final = b"\x16\x03"
 class Connection(asyncio.Protocol):
     """A stream of length-prefixed frames.
 
-    `on_frame` receives each whole frame, first the handshake. If it raises TransportError, or a
-    length is above `frame_bytes_max`, the connection ends. `on_open` is called when it is
-    established, `on_lost` once, with the reason.
+    `on_frame` receives each whole frame, beginning with the handshake. The connection is closed if
+    `on_frame` raises `TransportError`, or if a length exceeds `frame_bytes_max`. `on_open` is
+    called when the connection is established. `on_lost` is called once, with the reason.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Connection(asyncio.Protocol):
         self.is_broken = False
         """The connection was closed because of invalid data."""
         self.certificate: Certificate | None = None
-        """That of the other side. None: the connection is not open yet, or is in plaintext."""
+        """The other side's certificate. None if the connection is not open yet, or is in plaintext."""
 
     def frames_from_now_on(self, on_frame: Callable[[bytes], None], frame_bytes_max: int) -> None:
         """Finish the handshake: later frames go to `on_frame`."""
@@ -86,7 +86,7 @@ class Connection(asyncio.Protocol):
         if not self.is_open or transport is None:
             return False
         if self._outgoing_bytes + transport.get_write_buffer_size() > self._queue_bytes_max:
-            self.abort("queue full: it does not read what is sent")
+            self.abort("queue full: the peer is not reading its messages")
             return False
         if not self._outgoing:
             self._loop.call_soon(self.flush)
@@ -121,8 +121,10 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def retire(self, within_s: float) -> None:
-        """Send the queued frames and no more. The connection closes when the other side has read
-        them, or after `within_s`; until then, frames are received.
+        """Send the queued frames, and nothing after them.
+
+        The connection closes when the other side has read the frames, or after `within_s`. Until
+        then it still receives frames.
         """
         self.flush()
         if self.is_open and self._transport:
@@ -200,7 +202,7 @@ class Connection(asyncio.Protocol):
         self._outgoing, self._outgoing_bytes = [], 0
         self._rest = bytearray()
         on_lost = self._on_lost
-        # These may refer to this object, and would keep it in memory.
+        # These callbacks may refer to this object, and would keep it in memory.
         self._on_frame = self._on_lost = _ignore
         self._on_open = _do_nothing
         on_lost(self._reason or (str(exc) if exc else "the other side closed the connection"))
@@ -238,7 +240,7 @@ def split_address(address: str) -> tuple[str, int]:
     """Return host and port of `host:port` or `[v6]:port`.
 
     Raises:
-        TransportError: It is neither.
+        TransportError: The address has neither form.
     """
     host, colon, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")

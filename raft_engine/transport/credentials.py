@@ -1,8 +1,8 @@
-"""The TLS settings of a node, and the contexts made of them.
+"""The TLS settings of a node, and the contexts that are built from them.
 
-Before contexts are used, they shake hands with each other in memory. This finds everything for
-which peers would refuse this node: an authority that did not issue the certificate, a missing
-purpose, another node's name.
+Before new contexts are used, they perform a handshake with each other in memory. That finds every
+reason for which peers would refuse this node: a CA that did not issue the certificate, a missing
+purpose, or another node's name.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 
 _FLIGHTS_MAX: Final = 6
-"""A handshake has fewer messages one after the other."""
+"""No handshake needs this many flights of messages."""
 
 
 class LoadedTls(msgspec.Struct, frozen=True, eq=False):
-    """Settings that can be used."""
+    """TLS settings whose files were read and checked."""
 
     settings: TlsSettings
     own: Credentials
@@ -50,10 +50,13 @@ class LoadedTls(msgspec.Struct, frozen=True, eq=False):
 
 
 def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
-    """Read the files and check them. An expired certificate is no error, as the node must start to
-    show it.
+    """Read and check the files.
 
-    May raise TlsFileError.
+    An expired certificate is not an error, because the node must start in order to report the
+    expiry.
+
+    Raises:
+        TlsFileError: A file cannot be used, or peers would refuse the certificate.
     """
     own = read_credentials(settings.cert, settings.key, settings.ca)
     if exposed := why_exposed(settings.key):
@@ -66,13 +69,14 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
         raise TlsFileError(f"other nodes would refuse this one: {why.detail}", why.hint)
     if own.authorities == own.chain[:1] and own.chain[0].issuer != own.chain[0].subject:
         raise TlsFileError(
-            f"{settings.ca} holds the certificate of this node, and no authority", "name the file of the authority: ca.crt"
+            f"{settings.ca} holds the certificate of this node instead of a CA",
+            "set tls.ca to the CA's file, such as ca.crt",
         )
     if node_id not in node_ids(own.chain[0], settings.domain):
         wanted = node_name(node_id, settings.domain)
         raise TlsFileError(
             f"{settings.cert} does not name {wanted}, only {', '.join(own.chain[0].names) or 'nothing'}",
-            f"make one with the DNS name {wanted}, or correct tls.domain",
+            f"create a certificate with the DNS name {wanted}, or correct tls.domain",
         )
     if not settings.accept_expired:
         for context in (peers_in, peers_out):
@@ -86,7 +90,7 @@ def _authorities(loaded: LoadedTls) -> set[str]:
 
 
 def _rehearse(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | None:
-    """Let two contexts shake hands in memory. Return why they do not, or None."""
+    """Perform a handshake between two contexts in memory. Return why it fails, or None."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
         client.wrap_bio(to_client, to_server),
@@ -108,9 +112,9 @@ class NodeTls:
 
     def __init__(self, loaded: LoadedTls | None = None) -> None:
         self.loaded = loaded
-        """None: the node speaks no TLS."""
+        """None if the node does not use TLS."""
         self.has_endpoint = True
-        """False: an application serves the management endpoint, with or without TLS of its own."""
+        """False if an application serves the management endpoint, with or without its own TLS."""
         self.refused: Counter[tuple[str, str]] = Counter()
         """Failed handshakes by port (`raft`, `management`) and reason."""
         self.peers: dict[NodeId, Certificate] = {}
@@ -120,17 +124,17 @@ class NodeTls:
         reason.
         """
         self.on_change: Callable[[], None] = lambda: None
-        """Called when other settings are in use: for connections between nodes."""
+        """Called after the settings have changed, to update the connections between nodes."""
         self.on_change_for_clients: Callable[[], None] = lambda: None
-        """The same for connections of clients."""
+        """Called after the settings have changed, to update the connections of clients."""
         self.on_peer: Callable[[NodeId], None] = lambda _node_id: None
         """Called when a node has connected with TLS."""
         self.links: Callable[[], dict[NodeId, bool]] = dict
-        """Returns for each member that this node is connected to whether that uses TLS."""
+        """Returns, for each connected member, whether the connection uses TLS."""
         self._verified: set[str] = set()
-        """Fingerprints of certificates from authorities that are all still accepted."""
+        """The fingerprints of certificates that were verified against CAs which are all still trusted."""
         self._trusted = WeakSet([] if loaded is None else [loaded.clients_in])
-        """Contexts for clients with such authorities."""
+        """The contexts for clients whose CAs are all still trusted."""
 
     def use(self, loaded: LoadedTls | None) -> None:
         """Use other settings for new connections."""
@@ -161,10 +165,10 @@ class NodeTls:
         return why
 
     def accepts_client(self, context: ssl.SSLContext | None, *, has_certificate: bool) -> bool:
-        """Return whether a client's open connection may go on under the present settings.
+        """Return whether a client's open connection may continue under the current settings.
 
         Args:
-            context: the one of its handshake; None: it is in plaintext.
+            context: The context of the connection's handshake, or None for plaintext.
         """
         if context is None:
             return self._allows_plaintext
@@ -173,7 +177,7 @@ class NodeTls:
     def why_distrusted(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
         """Return why an open connection must end under the present settings, or ""."""
         if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._verified:
-            return "the authority of its certificate is not accepted any more"
+            return "the CA of its certificate is not accepted any more"
         return self.why_no_peer(certificate, node_id)
 
     def of_peers(self) -> PortTls | None:
@@ -189,36 +193,42 @@ class NodeTls:
         return self.loaded is None or self.loaded.settings.mode == "allow"
 
     def secured(self, address: NodeAddress) -> NodeAddress:
-        """Return the address of a member as this node stores it and names it to clients: with https
-        if the endpoint requires TLS, as a client would send its token before it is refused.
+        """Return the address of a member as this node stores it and names it to clients.
+
+        If the endpoint requires TLS, the URL uses https. With http, a client would send its token
+        before it is refused.
         """
         if self._allows_plaintext or not self.has_endpoint:
             return address
         return NodeAddress(address.raft, with_https(address.management))
 
     def count_refused(self, port: str, error: Exception, other: str) -> Explanation | None:
-        """Count a failed handshake at a port, and return the reason. None: the other side has only
-        closed the connection.
+        """Count a failed handshake at a port, and return the reason. Return None if the other side
+        only closed the connection.
         """
         if isinstance(error, ConnectionError):
             return None
         own = None if self.loaded is None else self.loaded.own
         if isinstance(error, PlaintextError):
-            why = Explanation("plaintext", f"{other} speaks no TLS", "use it there, too, or allow both: tls.mode")
+            why = Explanation(
+                "plaintext", f"{other} does not use TLS", "enable TLS on that node too, or allow both with tls.mode"
+            )
         else:
             why = explain(error, other, own=own)
         self.refused[port, why.reason] += 1
         return why
 
     def why_no_peer(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
-        """Return why a process with this certificate is not this node, or, if `node_id` is None,
-        no node of the cluster; "" if it is. In plaintext there is no certificate.
+        """Return why a certificate does not belong to the node `node_id`, or "" if it does.
+
+        If `node_id` is None, any node of the cluster is accepted. A connection in plaintext has no
+        certificate.
         """
         if self.loaded is None:
             return ""
         settings = self.loaded.settings
         if certificate is None:
-            return "" if self._allows_plaintext else "it speaks no TLS"
+            return "" if self._allows_plaintext else "it does not use TLS"
         if certificate.fingerprint in settings.refuse:
             return "its certificate is listed in tls.refuse"
         named = node_ids(certificate, settings.domain)

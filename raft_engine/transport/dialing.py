@@ -25,7 +25,9 @@ from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.types.ids import Boot, PeerId
 
 CONNECT_TIMEOUT_S: Final = 2.0
-"""For hosts that do not even refuse. Longer than the first retransmission of a lost SYN (1 s)."""
+"""The timeout for hosts that do not answer at all. It is longer than the first retransmission of a
+lost SYN (1 s).
+"""
 HELLO_TIMEOUT_S: Final = 2.0
 RETIRES_WITHIN_S: Final = 2.0
 """How long messages may still arrive over a connection that was replaced."""
@@ -41,8 +43,8 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 class _Dialed(NamedTuple):
-    """A connection in the making. `settled` has "" when the peer has accepted it, or the reason why
-    it has not.
+    """A connection that is being established. `settled` gets "" when the peer accepts it, or else
+    the reason for the failure.
     """
 
     tls: LoadedTls | None
@@ -70,7 +72,7 @@ class Link:
         self.connection: Connection | None = None
         """Set while messages can be sent."""
         self.start: Boot | None = None
-        """The start that the peer's process reported last; None: it reports none."""
+        """The boot that the peer's process reported last, or None if it reports none."""
         self._events = events
         self._deliver = deliver
         self._identity = identity
@@ -83,7 +85,7 @@ class Link:
         self._made_with: LoadedTls | None = None
         """The TLS settings of the current connection."""
         self._over: asyncio.Future[str]
-        """Has the reason when the current connection has ended."""
+        """Receives the reason when the current connection is closed."""
         self._has_ended = False
         self._established = False
         self._is_other_peer = False
@@ -158,7 +160,11 @@ class Link:
         return dialed
 
     async def _open(self, make: Callable[[], Connection], *, in_plaintext_too: bool) -> Connection:
-        """Raise TransportError, which names the address."""
+        """Open the TCP connection.
+
+        Raises:
+            TransportError: The peer cannot be reached. The message names the address.
+        """
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await connect(
@@ -205,11 +211,12 @@ class Link:
             self._made_with = None
 
     async def renew(self) -> str:
-        """Replace the connection by one with the present TLS settings. Messages take the old one
-        until the peer has answered on the new one. Return why this failed, or "".
+        """Replace the connection by one with the current TLS settings. Return why that failed, or
+        "".
 
-        The old connection stays if the peer refuses this node, or cannot be reached. It is closed
-        if the peer's certificate is not accepted any more.
+        Messages use the old connection until the peer has answered on the new one. The old
+        connection stays if the peer refuses this node, or cannot be reached. It is closed if the
+        peer's certificate is no longer accepted.
         """
         loaded = self._identity.tls.loaded
         try:
@@ -227,8 +234,8 @@ class Link:
             return str(error)
 
     def drop_older(self, start: Boot) -> None:
-        """Close the connection if it belongs to another start of the peer's process than `start`:
-        an outdated one must not count.
+        """Close the connection if it belongs to a boot of the peer other than `start`. Messages of
+        an outdated boot must not count.
         """
         if self.start not in {None, start} and self.connection is not None:
             self.connection.abort(f"node {self.peer.node_id} was restarted")
@@ -245,7 +252,7 @@ class Link:
         """Check the identity of the answering process.
 
         Raises:
-            TransportError: It is not the peer that was dialed.
+            TransportError: The process is not the peer that was dialed.
         """
         reply = decode_reply(frame)
         if isinstance(reply, Refused):
@@ -287,12 +294,13 @@ class Link:
             older.retire(RETIRES_WITHIN_S)
 
     def _refuse_stale(self, stale: str) -> None:
-        """Refuse a process whose start does not descend from the last known start of the peer.
+        """Refuse a process whose boot does not descend from the peer's last known boot.
 
-        It is reported only on repetition: the first time it may be a late answer of an old process
-        whose successor is already known here.
+        The refusal is reported only if it repeats. The first time, the answer may be a late one
+        from an old process whose successor is already known here.
 
-        May raise TransportError.
+        Raises:
+            TransportError: The process is refused.
         """
         self._is_other_peer = True
         self._stale_count += 1

@@ -47,7 +47,8 @@ class ForwardedWrite(msgspec.Struct, frozen=True, array_like=True):
 class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
     """The answer to a forwarded write, with the `log_id` of the entry that the leader applied.
 
-    Without one, the write was not done or its outcome is unknown; `code` and `detail` say why.
+    Without a `log_id`, the write was not applied or its outcome is unknown. `code` and `detail` say
+    why.
     """
 
     number: int
@@ -70,12 +71,20 @@ def encode_frame(message: ForwardedWrite | ForwardedReply) -> bytes:
 
 
 def decode_write(frame: bytes) -> ForwardedWrite:
-    """Raise TransportError if the frame is damaged, or has another format."""
+    """Decode a forwarded write.
+
+    Raises:
+        TransportError: The frame is damaged, or has another format.
+    """
     return _decode(_write_decoder, frame)
 
 
 def decode_forwarded_reply(frame: bytes) -> ForwardedReply:
-    """Raise TransportError if the frame is damaged, or has another format."""
+    """Decode the reply to a forwarded write.
+
+    Raises:
+        TransportError: The frame is damaged, or has another format.
+    """
     return _decode(_reply_decoder, frame)
 
 

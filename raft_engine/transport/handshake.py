@@ -43,7 +43,9 @@ _MAGIC: Final = b"raft"
 class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     """The identity of the dialer, and of the node that it wants to send messages to.
 
-    `is_unconfirmed`: it runs on a copied data directory and has not taken part in this start.
+    Attributes:
+        is_unconfirmed: The dialer runs on a copied data directory, and has not participated in this
+            boot.
     """
 
     version: int
@@ -116,12 +118,15 @@ class StatusReply(msgspec.Struct, frozen=True, tag="report"):
 
 
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
-    """The acceptor refuses the dialer; `reason` is for people.
+    """The acceptor refuses the dialer.
 
-    `is_stale`: it knows a later start of the dialer. `is_displaced`: another process answers at the
-    dialer's address. `is_unverified`: no process answered there in time; a retry may succeed.
-    `superseded_by`: the id of the cluster that replaced the dialer's. `is_rival`: a cluster
-    replaced the dialer's, but the dialer never stopped.
+    Attributes:
+        reason: The explanation for people.
+        is_stale: The acceptor knows a later boot of the dialer.
+        is_displaced: Another process answers at the dialer's address.
+        is_unverified: No process answered at that address in time. A retry may succeed.
+        superseded_by: The id of the cluster that replaced the dialer's cluster.
+        is_rival: A cluster replaced the dialer's cluster, but the dialer never stopped.
     """
 
     reason: str
@@ -144,7 +149,7 @@ def encode_handshake(handshake: Hello | Reply, bytes_max: int = HELLO_BYTES_MAX)
     """Return the frame of a hello or of its reply.
 
     Raises:
-        TransportError: It is too long.
+        TransportError: The message is too long.
     """
     body = _encoder.encode(handshake)
     length = LENGTH.size + len(_MAGIC) + len(body)
@@ -157,7 +162,7 @@ def decode_hello(frame: bytes) -> Hello:
     """Return the handshake of a dialer.
 
     Raises:
-        TransportError: It is not a hello.
+        TransportError: The frame is not a hello.
     """
     hello: Hello = _decode(_hello_decoder, frame)
     if isinstance(hello, PeerHello):
@@ -169,7 +174,7 @@ def decode_reply(frame: bytes) -> Reply:
     """Return the reply of an acceptor.
 
     Raises:
-        TransportError: It is not a reply to a hello.
+        TransportError: The frame is not a reply to a hello.
     """
     reply: Reply = _decode(_reply_decoder, frame)
     if isinstance(reply, Welcome):

@@ -1,10 +1,9 @@
 """Decides which TLS handshake of a port continues next.
 
-A program with hundreds of connections answers every handshake that has reached it before it sends
-the first request of any. So each address begins with few handshakes at a time, and may have one
-more with each that is finished, as TCP does with its data. Addresses take turns: a crowd delays
-only itself.
-Source: RFC 5681 3.1 (slow start); own measurements.
+A client program with hundreds of connections answers every handshake that has reached it before it
+sends its first request. So each address may begin only a few handshakes at a time, and gets one
+more with each finished handshake, like TCP's slow start. Addresses take turns, so a crowd from one
+address delays only itself. Source: RFC 5681 3.1 (slow start); own measurements.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from collections.abc import Hashable
 from typing import Final, Generic, TypeVar
 
 FIRST: Final = 2
-"""Handshakes of one address in progress at a time, at first."""
+"""How many handshakes one address may have in progress at first."""
 MOST: Final = 32
-"""The same, after many were finished."""
+"""How many handshakes one address may have in progress after many have finished."""
 SILENT_S: Final = 0.05
 """An address that sends nothing for this long is slow or gone. Its other clients need not wait."""
 STALLED_S: Final = 0.5
-"""As long may one handshake keep the other clients of a busy address waiting."""
+"""How long one handshake may keep the other clients of a busy address waiting."""
 
 T = TypeVar("T", bound=Hashable)
 
@@ -29,15 +28,15 @@ class _Address(Generic[T]):
 
     def __init__(self) -> None:
         self.waiting: dict[T, None] = {}
-        """Not begun."""
+        """The clients whose handshake has not begun."""
         self.begun: dict[T, float] = {}
-        """In progress, with the time of the beginning."""
+        """The clients whose handshake is in progress, with the time at which it began."""
         self.most = FIRST
         self.heard_at = 0.0
         """When the last data arrived."""
 
     def may_begin(self, now: float) -> bool:
-        """Return whether one more may begin. Those that stalled no longer count."""
+        """Return whether another handshake may begin. Stalled handshakes are not counted."""
         limit_s = STALLED_S if self.heard_at > now - SILENT_S else SILENT_S
         for client in [client for client, begun_at in self.begun.items() if begun_at <= now - limit_s]:
             self.end(client)
@@ -55,9 +54,9 @@ class HandshakeTurns(Generic[T]):
 
     def __init__(self) -> None:
         self._ready: dict[T, None] = {}
-        """Their handshakes are in progress. They go first."""
+        """The clients whose handshake is in progress and has new data. These clients go first."""
         self._addresses: dict[str, _Address[T]] = {}
-        """The next to begin a handshake comes first."""
+        """The addresses, in the order in which they may begin a handshake."""
 
     def begin(self, client: T, address: str, now: float) -> None:
         """Let a new handshake wait for its turn. Its first data has just arrived."""

@@ -45,7 +45,7 @@ INBOUND_COUNT_MAX: Final = 256
 """The maximum number of incoming connections, which limits the memory that unknown peers can
 occupy."""
 SILENT_OF_HOST_MAX: Final = 64
-"""The number of them that one address may have without a handshake."""
+"""How many incoming connections without a handshake one address may have."""
 
 BootstrapHandler = Callable[[BootstrapRequest], BootstrapReply | Awaitable[BootstrapReply]]
 HelloWatcher = Callable[[PeerId, str], None]
@@ -55,10 +55,11 @@ HelloWatcher = Callable[[PeerId, str], None]
 class Listener:
     """The listening socket and all its connections.
 
-    Args: address_of: returns the address of a member; None: the configuration does not name it.
-    knows_members: whether the log of this node names others. After a wipe it does not. An unknown
-    start is then accepted, since it may be the leader at a new address, but its requests for votes
-    are ignored until it is verified.
+    Args:
+        address_of: Returns the address of a member, or None if the configuration does not name it.
+        knows_members: Whether this node's log names other members, which it does not after a wipe.
+            Without members, an unknown boot is accepted, because it may be the leader at a new
+            address. Its vote requests are ignored until the boot is verified.
     """
 
     def __init__(
@@ -101,10 +102,10 @@ class Listener:
         self._all_gone = asyncio.Event()
 
     async def start(self, address: str) -> str:
-        """Listen; return the real address (the port may have been given as 0).
+        """Start listening, and return the real address, since the port may have been given as 0.
 
         Raises:
-            TransportError: It is not possible to listen on the address.
+            TransportError: The address cannot be listened on.
         """
         host, port = split_address(address)
         try:
@@ -118,8 +119,8 @@ class Listener:
         return self._by_peer.get(peer)
 
     def drop_older(self, peer: PeerId, start: Boot) -> None:
-        """Close the peer's connection if it belongs to another start than `start`: an outdated one
-        must not count.
+        """Close the peer's connection if it belongs to a boot other than `start`. Messages of an
+        outdated boot must not count.
         """
         found = self._by_peer.get(peer)
         if found and self._starts.get(found[0], ())[:1] not in {(), (start,)}:
@@ -169,8 +170,10 @@ class Listener:
         return connection
 
     def _make_room(self, host: str) -> None:
-        """Close the connection that is without a handshake for longest, if there are too many since
-        one came from `host`: silent strangers must not keep members out.
+        """If a connection from `host` has exceeded a limit, close the connection that has waited
+        longest for its handshake.
+
+        Strangers that send nothing must not be able to keep members out.
         """
         silent = [connection for connection in self._open if connection.is_open and not connection.is_established]
         of_host = [connection for connection in silent if connection.host == host]
@@ -180,7 +183,9 @@ class Listener:
             oldest = silent[0]  # at least the new one
         else:
             return
-        self._log.warn("too many inbound connections", f"those without a handshake are closed, as one from {oldest.host}")
+        self._log.warn(
+            "too many inbound connections", f"closing connections without a handshake, such as one from {oldest.host}"
+        )
         oldest.abort("too many connections")
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
@@ -242,9 +247,7 @@ class Listener:
             self._work(self._verify(connection, hello, peer, address))
 
     async def _verify(self, connection: Connection, hello: PeerHello, peer: PeerId, address: str) -> None:
-        """Accept an unknown start of a peer if the same start answers at the member's address
-        (docs/decisions, 17).
-        """
+        """Accept an unknown boot of a peer if the same boot answers at the member's address (decision 17)."""
         me = self._identity.me
         try:
             found = await identify_peer(address, self._identity, peer.node_id, VERIFY_TIMEOUT_S)
@@ -284,7 +287,7 @@ class Listener:
         self._succession.accepted(hello)
         older = self._by_peer.pop(peer, None)
         if older and (connection.certificate or older[0].certificate) and self._starts.get(older[0]) == hello.boots:
-            # the peer has renewed it, and its last messages may still be on their way
+            # The peer has replaced the connection, and its last messages may still be on their way.
             asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older[0].abort, "the peer has a newer connection")
         elif older:
             older[0].abort("the peer has a newer connection")
@@ -360,7 +363,7 @@ class Listener:
 
 
 def _refusal_of_plaintext() -> bytes:
-    return encode_handshake(Refused("this node accepts only TLS; set [tls] in node.toml of the other one"))
+    return encode_handshake(Refused("this node accepts only TLS; set [tls] in node.toml of the connecting node"))
 
 
 def _refuse_more(_frame: bytes) -> None:

@@ -23,7 +23,7 @@ StatusSource = Callable[[int | None], Awaitable[bytes]]
 
 
 def why_status_refused(hello: StatusHello, identity: Identity) -> str:
-    """Return why the dialer gets no status; empty if it does."""
+    """Return why the dialer may not get the status, or "" if it may."""
     me = identity
     if (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
         return f"{me.me} belongs to another cluster, or speaks another wire version"

@@ -1,5 +1,7 @@
-"""Replaces connections after a change of the TLS settings: one link after the other, each new
-connection before its old one ends. So no leader loses its followers.
+"""Replaces connections after a change of the TLS settings.
+
+The links are replaced one after the other, and each new connection is opened before the old one is
+closed. So no leader loses its followers.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from raft_engine.transport.reporting import LogOnce
 from raft_engine.types.ids import NodeId
 
 RETRY_S: Final = 10.0
-"""Before a link that could not be renewed is tried again."""
+"""The delay before a link that could not be renewed is tried again."""
 
 
 class Renewal:

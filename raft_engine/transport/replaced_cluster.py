@@ -1,13 +1,15 @@
-"""Detects nodes of a cluster that was replaced by another one.
+"""Detects nodes of a cluster that was replaced by another cluster.
 
 After the loss of a majority, a new cluster is made from the log of a surviving node. A node of the
-old cluster may be started again later. The members of the new cluster refuse it and send the new
-cluster's id, so the node stops participating.
+old cluster may be started again later. The members of the new cluster refuse that node and send the
+new cluster's id, so the node stops participating.
 
-A node of the old cluster that has never stopped shows that the majority was not lost. It is not
-stopped. Both sides raise an alarm, because only an operator can decide which writes are valid.
-A node stops only because of an answer from a member's own address. The content of a handshake could
-be false.
+A node of the old cluster that has never stopped shows that the majority was not lost. Such a node
+keeps running. Both sides raise an alarm, because only an operator can decide which writes are
+valid.
+
+The content of an incoming handshake could be false, so a node stops only because of an answer from
+a member's own address.
 
 Described in docs/disaster.md.
 """
@@ -57,11 +59,11 @@ class Succession:
         cluster_id = self._cluster_id()
         if replaced.is_still_running(peer, hello.boots):
             self.rivals[peer] = (
-                f"node {peer.node_id} of cluster {hello.cluster_id} never ended, and cluster {cluster_id} took its place: two run"
+                f"node {peer.node_id} of cluster {hello.cluster_id} never stopped, but cluster {cluster_id} took its place, so both run"
             )
-            return Refused(f"{me} takes no messages from {peer}: {self.rivals[peer]}", is_rival=True)
+            return Refused(f"{me} accepts no messages from {peer}: {self.rivals[peer]}", is_rival=True)
         reason = f"cluster {hello.cluster_id} was given up, and cluster {cluster_id} took its place"
-        return Refused(f"{me} takes no messages from {peer}: {reason}", superseded_by=cluster_id)
+        return Refused(f"{me} accepts no messages from {peer}: {reason}", superseded_by=cluster_id)
 
     def refused(self, peer: PeerId, reply: Refused) -> None:
         """Handle a refusal by a node at a member's address."""
@@ -69,7 +71,7 @@ class Succession:
             self.rivals[peer] = reply.reason
         elif reply.superseded_by:
             why = f"cluster {self._cluster_id()} was given up, and cluster {reply.superseded_by} took its place"
-            self._superseded(reply.superseded_by, f"{why}: node {peer.node_id} says so")
+            self._superseded(reply.superseded_by, f"{why}, as node {peer.node_id} reports")
 
     def accepted(self, other: PeerHello | Welcome) -> None:
         """Exchange the known replaced clusters with a member of this cluster that has connected."""

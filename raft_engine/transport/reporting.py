@@ -20,7 +20,7 @@ from raft_engine.types.messages import Message
 KINDS_MAX: Final = 1000
 """Limits the memory, as unknown peers choose the names in the messages."""
 FORGET_EVERY_S: Final = 1.0
-"""Beyond `KINDS_MAX` so much time passes between two new warnings."""
+"""Once `KINDS_MAX` is reached, this much time passes between two new warnings."""
 logger = logging.getLogger("raft_engine.transport")
 
 
@@ -34,8 +34,10 @@ class LogOnce:
         self._forgot_at = -math.inf
 
     def warn(self, kind: str, detail: str, peer: PeerId | None = None, *, error: Exception | None = None) -> None:
-        """Log `detail`, with the traceback of `error`, unless this kind was logged for this peer
-        before. Strangers with made-up names neither fill the log nor silence it for long.
+        """Log `detail` with the traceback of `error`, unless this kind was already logged for this
+        peer.
+
+        Strangers with made-up names can neither fill the log nor suppress it for long.
         """
         if (kind, peer) in self._seen:
             return
@@ -62,11 +64,13 @@ class Reporter:
     def frame_received(
         self, reader: FrameReader, sender: PeerId, frame: bytes, *, counts: Callable[[Message], bool] | None = None
     ) -> None:
-        """Decode a frame and report its message. A message for another incarnation is counted and
-        dropped; so is one that does not count.
+        """Decode a frame and report its message.
+
+        A message for another incarnation is counted and dropped. A message that must not count is
+        dropped too.
 
         Raises:
-            TransportError: It is damaged, and the connection must end.
+            TransportError: The frame is damaged, and the connection must be closed.
         """
         try:
             message = reader.decode(frame)

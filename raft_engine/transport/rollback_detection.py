@@ -1,23 +1,28 @@
-"""Detect a peer that runs on an older copy of its data directory, by the history of its starts.
+"""Detects a peer that runs on an older copy of its data directory.
 
-Every start of a directory durably gets a number and a random name before the node sends anything; a
-hello carries the last few of them. A node that knows start 6 of a peer as `a` accepts start 6 `a`,
-and a start 8 whose start 6 was `a`. A directory restored from an older copy (a rolled back virtual
-machine, a backup) repeats the numbers with other names. Its node has lost votes and entries that it
-acknowledged, without knowing it. Every node that knows a start which it does not descend from
-refuses it.
+**Problem.** A directory that is restored from a backup or a snapshot of a virtual machine has lost
+votes and entries that its node acknowledged. If such a node counts for a quorum, committed writes
+can be lost.
 
-The known starts are durable; otherwise an old copy would be accepted after a power failure of all
-nodes. A whole cluster restored from one backup does start, since what its nodes know of each other
-is equally old.
+**Why the simple answers fail.** The node itself cannot notice, because the copy is consistent and
+has the same incarnation. A counter of starts is not enough, because the copy catches up with the
+counter by restarting.
 
-A start is learned only from the process that answers at the member's address. Any process can claim
-to be a later start of node 2; accepted, the claim would lock out the real node.
+**Design.** Each start of a node (a boot) durably gets a number and a random name before the node
+sends anything, and a hello carries the last few boots. A node that knows boot 6 of a peer as `a`
+accepts boot 6 `a`, and also a boot 8 whose boot 6 was `a`. An older copy repeats the numbers with
+other names, so every node that knows a later boot refuses the copy.
 
-A node on a copied directory does not participate until the other voters have confirmed it
-(`core/copy_confirmation`). Until then its start does not outdate the directory that was copied:
-that one has everything, and may be put back. The voters forget this exception, durably, before
-they confirm the copy.
+- The known boots are durable. Otherwise an old copy would be accepted after a power failure of all
+  nodes. A whole cluster that is restored from one backup does start, because what its nodes know of
+  each other is equally old.
+- A boot is learned only from the process that answers at the member's address. Any process can
+  claim to be a later boot of node 2, and accepting that claim would lock out the real node.
+- A node on a copied directory does not participate until the other voters have confirmed it
+  (`core/copy_confirmation`). Until then the original directory still has everything and may be put
+  back, so the copy's boot does not outdate the original. The voters durably drop this exception
+  before they confirm the copy.
+
 Source: docs/decisions/0009-incarnations-and-bootstrap.md, 0017-which-process-counts.md.
 """
 
@@ -35,14 +40,14 @@ KNOWN_MAX: Final = 1024
 
 
 class Boots:
-    """The starts of peers that this node knows.
+    """The boots of peers that this node knows.
 
     Args:
-        known: The starts that earlier processes of this node have stored.
-        changed: Called when a new start was learned and has to be stored.
-        addresses: Where members were reached last.
-        took_part: For peers whose known start is on an unconfirmed copy, the last start that took
-            part.
+        known: The boots that earlier processes of this node have stored.
+        changed: Called when a new boot was learned and has to be stored.
+        addresses: Where the members were last reached.
+        took_part: For each peer whose known boot is on an unconfirmed copy, the last boot that
+            participated.
     """
 
     def __init__(
@@ -56,20 +61,23 @@ class Boots:
         self._mine = mine
         self._changed = changed
         self.refused_by: dict[PeerId, str] = {}
-        """Peers that know a later start of this node, with their message: this directory is the
-        older copy."""
+        """The peers that know a later boot of this node, with their messages. This directory is
+        then the older copy.
+        """
         self.displaced_by: dict[PeerId, str] = {}
         """Peers that found another process at this node's address, with their message."""
         self.is_muted: Callable[[], bool] = lambda: False
-        """Returns whether this node is excluded. What it knows may come from an older copy, so its
-        refusal must not fence a peer."""
+        """Returns whether this node is excluded. An excluded node's knowledge may come from an
+        older copy, so its refusal must not fence a peer.
+        """
         self.is_unconfirmed: Callable[[], bool] = lambda: False
-        """Returns whether this start runs on a copied directory and has not taken part."""
+        """Returns whether this boot runs on a copied directory and has not participated."""
         self.on_refused: Callable[[PeerId, str], None] = lambda _peer, _why: None
         """Called each time a peer refuses this node as an older copy."""
         self.on_learned: Callable[[PeerId, Boot], None] = lambda _peer, _boot: None
-        """Called when another start of a peer replaces the known one: messages of the older one no
-        longer count."""
+        """Called when another boot of a peer replaces the known boot. Messages of the older boot no
+        longer count.
+        """
         self._known: dict[PeerId, Boot] = dict(known or {})
         self._took_part: dict[PeerId, Boot] = dict(took_part or {})
         self.addresses: dict[PeerId, str] = dict(addresses or {})
@@ -85,7 +93,7 @@ class Boots:
 
     @property
     def took_part(self) -> dict[PeerId, Boot]:
-        """For peers whose known start has not taken part: the last one that did."""
+        """For each peer whose known boot has not participated, the last boot that did."""
         return dict(self._took_part)
 
     def members_are_at(self, addresses: Mapping[PeerId, str]) -> None:
@@ -111,13 +119,13 @@ class Boots:
         self.displaced_by.pop(peer, None)
 
     def why_stale(self, peer: PeerId, lineage: Lineage, *, learn: bool = True, is_unconfirmed: bool = False) -> str:
-        """Return why this start of `peer` does not descend from the last known one that
-        participated; empty if it does.
+        """Return why this boot of `peer` does not descend from the last known boot that
+        participated, or "" if it does.
 
         Args:
-            learn: the process answers at the peer's own address, so its start becomes the known
-                one.
-            is_unconfirmed: it runs on a copied directory and has not taken part.
+            learn: The process answers at the peer's own address, so its boot becomes the known
+                boot.
+            is_unconfirmed: The process runs on a copied directory and has not participated.
         """
         if not lineage:
             return ""
@@ -137,8 +145,8 @@ class Boots:
         return ""
 
     def takes_part(self, peer: PeerId, start: Boot) -> None:
-        """Record that this start of `peer` participates, or is about to: the directory that it was
-        copied from is the older one.
+        """Record that this boot of `peer` participates, or is about to. The original directory is
+        then the older one.
         """
         if self._known.get(peer) == start and self._took_part.pop(peer, None) is not None:
             self._changed()
@@ -146,8 +154,8 @@ class Boots:
     def is_at_its_address(
         self, peer: PeerId, lineage: Lineage, found: PeerId, found_lineage: Lineage, is_unconfirmed: bool = False
     ) -> bool:
-        """Return whether the start that connects as `peer` is the one `found` at the member's
-        address; if so, store it.
+        """Return whether the boot that connects as `peer` is the boot `found` at the member's
+        address. If so, store that boot.
         """
         if (found, found_lineage[:1]) != (peer, lineage[:1]):
             return False

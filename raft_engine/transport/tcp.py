@@ -106,9 +106,10 @@ class TcpTransport:
         return self._reporter.misaddressed_count if self._reporter else 0
 
     async def introduce(self, addresses: Mapping[PeerId, str], timeout_s: float) -> None:
-        """Send this node's identity to each of these members before listening: its cluster may have
-        been replaced. Until `set_peers` names members, their starts are verified at these
-        addresses.
+        """Send this node's identity to each of these members before listening, to learn whether its
+        cluster was replaced.
+
+        Until `set_peers` names members, boots are verified at these addresses.
         """
         addresses = {peer: self._moved.get(peer.node_id, address) for peer, address in addresses.items()}
         self._first_addresses = addresses
@@ -226,8 +227,8 @@ class TcpTransport:
         return self._listener.answer_connection(target) if self._listener else None
 
     def _queue(self, connection: Connection, frame: bytes) -> None:
-        """Send the first frame since the last `flush` at once, as it is mostly the only one.
-        Further ones share a system call.
+        """Send the first frame since the last `flush` at once, because it is usually the only one.
+        Later frames share a system call.
         """
         if connection.send(frame) if connection in self._unsent else connection.send_now(frame):
             self._unsent.add(connection)

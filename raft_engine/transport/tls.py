@@ -1,8 +1,16 @@
-"""TLS between a socket and a protocol, made of OpenSSL's state machine and two buffers.
+"""A TLS layer between a socket and a protocol.
 
-The event loop's own TLS is not used: with uvloop, a protocol never hears of a failed handshake, and
-the other side gets no alert with the reason. Here both do.
-Source: CPython `asyncio/sslproto.py`; RFC 8446 6; docs/decisions, 18.
+**Problem.** When a handshake fails, operators need the reason on both sides. A burst of handshakes
+must also not delay heartbeats, which run on the same event loop.
+
+**Why the simple answer fails.** The event loop's own TLS does not report enough. With uvloop, a
+protocol never hears of a failed handshake, and the other side gets no alert with the reason.
+
+**Design.** `TlsLayer` drives OpenSSL's state machine over two memory buffers. It is the protocol of
+the socket, and the transport of the real protocol. It reports every failure, waits for the other
+side to read the alert, and lets its owner decide when each step of a handshake runs (tls_port.py).
+
+Source: CPython `asyncio/sslproto.py`; RFC 8446 6; decision 18.
 """
 
 from __future__ import annotations
@@ -40,7 +48,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     handshake.
 
     Args:
-        make: May raise an exception to refuse the other side, whose certificate it can read.
+        make: Can read the other side's certificate, and raises an exception to refuse that side.
         failed: Called once if the handshake fails or the connection ends before.
         host: The name that is requested from the server.
         ready: Called when `step` can continue the handshake; by default it continues at once.
@@ -77,7 +85,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self.has_received = False
         """The other side has sent something."""
         self._is_over = False
-        """Nothing that arrives matters any more."""
+        """Whether all further input is ignored."""
         self._has_said_end = False
         self._stays_open: bool | None = None
         """Set at the end of the other side's data: whether this side still sends."""
@@ -121,14 +129,14 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._receive()
 
     def _release(self) -> None:
-        """Drop the callbacks of the handshake. They refer to this object, and the garbage
-        collector, which would have to find that, hardly ever runs in a node.
+        """Drop the callbacks of the handshake. They form a reference cycle, and the garbage
+        collector hardly ever runs in a node.
         """
         self._make, self._ready, self._closed = _nothing_more, TlsLayer.step, _nothing
 
     def _refuse(self, error: Exception) -> None:
-        """End a handshake. If unread data were left, the kernel would discard the alert with the
-        reason, so the other side closes the connection first.
+        """Abort a handshake. The other side must close first: if unread data were left, the kernel
+        would discard the alert with the reason.
         """
         self._is_over = True
         if not isinstance(error, ssl.SSLError):

@@ -1,8 +1,8 @@
 """The connections of a port with TLS, from their first bytes until their handshake is done.
 
-The first bytes show whether a client speaks TLS. A handshake takes milliseconds of processor time,
-and an election timeout may be 150 ms. So each turn of the event loop does one step of one
-handshake; `handshake_scheduler.py` decides which.
+The first bytes show whether a client uses TLS. A handshake takes milliseconds of CPU time, and an
+election timeout may be only 150 ms. So each turn of the event loop does one step of one handshake,
+and `handshake_scheduler.py` decides which handshake.
 """
 
 from __future__ import annotations
@@ -20,16 +20,18 @@ from raft_engine.transport.handshake_scheduler import SILENT_S, HandshakeTurns
 from raft_engine.transport.tls import TlsLayer, end_sending
 
 ARRIVALS_MAX: Final = 256
-"""Connections without a protocol, unless a port has another limit. If there are more, the one that
-has been silent longest is closed."""
+"""The default limit of connections that have no protocol yet. Beyond it, the connection that has
+been idle longest is closed.
+"""
 OPENING_S: Final = 2.0
-"""How long a client may keep a port waiting before the handshake, and again from then on, unless
-the port has another limit."""
+"""How long a client may keep a port waiting by default: once before the handshake, and once more
+during it.
+"""
 _HANDSHAKE_RECORD: Final = b"\x16\x03"
 
 
 class PlaintextError(Exception):
-    """The client speaks no TLS."""
+    """The client does not use TLS."""
 
 
 class PortTls(msgspec.Struct, frozen=True):
@@ -40,10 +42,10 @@ class PortTls(msgspec.Struct, frozen=True):
 
 
 def speaks_tls(first: bytes) -> bool | None:
-    """Return whether a client with these first bytes speaks TLS; None: more bytes are needed.
+    """Return whether a client with these first bytes uses TLS, or None if more bytes are needed.
 
-    A handshake between nodes begins with its length. With the first three bytes of a TLS record it
-    would be longer than any handshake.
+    A handshake between nodes begins with its length. Read as a length, the first three bytes of a
+    TLS record exceed any such handshake.
     """
     if not _HANDSHAKE_RECORD.startswith(first[:2]):
         return False
@@ -51,13 +53,13 @@ def speaks_tls(first: bytes) -> bool | None:
 
 
 class TlsPort:
-    """Makes the protocols for the connections of one port.
+    """Creates the protocols for the connections of one port.
 
     Args:
-        tls: Returns the settings for a new connection; None: the port speaks no TLS.
-        make: Returns the protocol of a connection whose client has begun to speak at this time of
+        tls: Returns the settings for a new connection, or None if the port does not use TLS.
+        make: Returns the protocol of a connection whose client began to send at the given time of
             the event loop.
-        refusal: Returns the reply to a client that speaks no TLS, if it has to.
+        refusal: Returns the reply to a client that does not use TLS although it must.
         failed: Called with the error of a handshake and the address of the client.
     """
 
@@ -112,7 +114,7 @@ class TlsPort:
             self._all_gone.set()
 
     def _end(self, arrival: _Arrival) -> None:
-        """Let another client have the turns of this one."""
+        """Pass this client's turns on to the other clients."""
         self._turns.end(arrival, arrival.network)
         if self._later is not None:
             self._take_turns()
@@ -169,7 +171,7 @@ class _Arrival(asyncio.Protocol):
         self._first = b""
         self._is_refused = False
         self._layer: TlsLayer | None = None
-        """Made at the first step: it takes much more memory than a client that waits."""
+        """Created at the first step, because it takes much more memory than a waiting connection."""
         self._left_s = port.opening_s
         """How much longer the client may keep the port waiting."""
         self._waits_since = 0.0
@@ -214,7 +216,7 @@ class _Arrival(asyncio.Protocol):
             protocol.data_received(self._first)
             return
         self._is_refused = True
-        self._port.fail(self, PlaintextError("it speaks no TLS"))
+        self._port.fail(self, PlaintextError("it does not use TLS"))
         self.socket.write(self._port.refusal())
         end_sending(self.socket)  # the client closes the connection when it has read the reply
 

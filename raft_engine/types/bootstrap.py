@@ -1,10 +1,9 @@
-"""Messages that form a new cluster: the initiator queries every first member, lets all prepare,
-then starts them.
+"""The messages that form a new cluster.
 
-Blank nodes do not vote and incarnations are random, so the initiator has to collect the first
-configuration. A node that belongs to a started cluster ends the attempt. These messages go between
-raft addresses, before any engine runs.
-Source: docs/decisions/0009-incarnations-and-bootstrap.md.
+Blank nodes do not vote and incarnations are random, so one node has to collect the first
+configuration. This initiator queries every initial member, has all members prepare, and then starts
+them. The attempt ends if a node already belongs to a started cluster. These messages go between
+raft addresses, before any engine runs. Source: docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
 from __future__ import annotations
@@ -28,10 +27,12 @@ class BootstrapState(enum.StrEnum):
 
 
 class BootstrapQuery(msgspec.Struct, frozen=True, tag="query"):
-    """Ask a node for its identity and its bootstrap state. `asker`: a node that wants the answering
-    node's `Recollection`. `claims`: the start of the asker that is about to participate, on a
-    copied data directory. Before it answers, the node durably refuses the directory that was
-    copied.
+    """Ask a node for its identity and its bootstrap state.
+
+    Attributes:
+        asker: A node that wants the answering node's `Recollection`.
+        claims: The boot with which the asker, on a copied data directory, is about to participate.
+            Before the node answers, it durably records that it refuses the original directory.
     """
 
     cluster: str
@@ -40,8 +41,8 @@ class BootstrapQuery(msgspec.Struct, frozen=True, tag="query"):
 
 
 class BootstrapPrepare(msgspec.Struct, frozen=True, tag="prepare"):
-    """Store this first configuration, durably. A node that is started, or prepared for another
-    configuration, refuses.
+    """Store this first configuration durably. A node refuses if it has started, or is prepared for
+    another configuration.
     """
 
     cluster: str
@@ -67,14 +68,17 @@ BootstrapRequest = BootstrapQuery | BootstrapPrepare | BootstrapStart | Bootstra
 
 
 class Recollection(msgspec.Struct, frozen=True):
-    """What a node reports to a voter on a copied data directory, which may have lost votes and
-    entries (docs/decisions, 17).
+    """What a node reports to a voter that runs on a copied data directory (decision 17).
 
-    `last`: the end of its log, or the entry that it recovers up to if that is later.
-    `committed_membership`, `membership`: the newest configuration that it knows to be committed,
-    and the newest one of all. `known`: the newest start of the asker that it knows. `took_part`:
-    the last one that participated, if `known` has not. `copied`: why this node may itself have lost
-    data.
+    Such a voter, the asker, may have lost votes and entries.
+
+    Attributes:
+        last: The end of this node's log, or the entry that it is recovering up to if that is later.
+        committed_membership: The newest configuration that this node knows to be committed.
+        membership: The newest configuration that this node has.
+        known: The asker's newest boot that this node knows.
+        took_part: The asker's last boot that participated, if `known` has not.
+        copied: Why this node may itself have lost data.
     """
 
     vote: Vote

@@ -11,14 +11,15 @@ from raft_engine.types.ids import NodeId
 
 
 class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A node's answer to the question for its digest after one entry.
+    """A node's answer to a request for its digest after one entry.
 
     Attributes:
-        program: The name and version of its state machine. It is empty if the node runs an earlier
-            release, or takes part in no comparison.
+        program: The name and version of the node's state machine. It is empty if the node runs an
+            earlier release, or does not participate in comparisons.
         digest: The digest, or "" if the node has none.
-        is_coming: Whether the node is still reading, or has not applied the entry yet.
-        has_passed: Whether the node has applied later entries, and so cannot read that state.
+        is_coming: Whether the node is still reading its state, or has not applied the entry yet.
+        has_passed: Whether the node has applied later entries, and so can no longer read that
+            state.
     """
 
     program: str = ""
@@ -52,7 +53,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
     @property
     def difference(self) -> str:
-        """The finding as a clause, if there are differing voters."""
+        """The difference as a clause for a message, if some voters differ."""
         nodes = ", ".join(map(str, self.differing))
         return f"its state after entry {self.index} differs from that of node{'s' * (len(self.differing) > 1)} {nodes}"
 
@@ -65,7 +66,7 @@ def compare(
     voters: Collection[NodeId],
     now: float,
 ) -> Comparison:
-    """Compare the digest of the node `me` with the answers of the other voters, in which None means no answer."""
+    """Compare the digest of the node `me` with the answers of the other voters. None stands for no answer."""
     others = {node: answers.get(node) for node in sorted(voters) if node != me}
     foreign = tuple(node for node, answer in others.items() if answer is not None and answer.program != own.program)
     digests = {node: answer.digest for node, answer in others.items() if answer and answer.digest and node not in foreign}

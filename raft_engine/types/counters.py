@@ -27,8 +27,9 @@ class Counters:
     applied_entries: int = 0
     snapshot_bytes_sent: int = 0
     messages: dict[type, int] = field(default_factory=lambda: defaultdict(int))
-    """Messages sent, by their class. An AppendRequest counted here is a heartbeat or a probe: those
-    with entries count as `replicate_requests`."""
+    """Messages sent, by class. An `AppendRequest` in this count is a heartbeat or a probe. Requests
+    with entries are counted in `replicate_requests`.
+    """
     reports: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     """Reported events by their name in the log: `campaign_started`, `leader_elected`,
     `stepped_down`, …"""

@@ -12,13 +12,13 @@ class Fitness(enum.IntEnum):
 
     FIT = 0
     DRAINED = 1
-    """An operator has switched off its elections."""
+    """An operator has switched off the node's elections."""
     DAMAGED = 2
-    """Some of its data cannot be read. The data that pass their checks are right."""
+    """Some of the node's data cannot be read. All data whose checksums match is correct."""
     HALTED = 3
-    """Its state machine cannot apply the next entry."""
+    """The node's state machine cannot apply the next entry."""
     UNTRUSTED = 4
-    """Its data may be wrong although they pass their checks."""
+    """The node's data may be wrong although its checksums match."""
 
 
 class Damage(msgspec.Struct, frozen=True):

@@ -34,7 +34,7 @@ HEADER: Final = struct.Struct("<IIBBHQQQ")
 HEADER_BYTES: Final = HEADER.size
 FRONT: Final = struct.Struct("<II")
 COVERED: Final = struct.Struct("<BBHQQQ")
-"""The rest of the header, with which the checksum begins."""
+"""The rest of the header, which is the first part that the checksum covers."""
 DATA_BYTES_MAX: Final = 64 * 1024 * 1024
 """The largest size of an entry's data; decoders reject more."""
 RECORD_BYTES_MAX: Final = HEADER_BYTES + DATA_BYTES_MAX

@@ -1,6 +1,7 @@
 """Encodes and decodes the records of many entries, as `entry.py` does for one.
 
-Every write passes these loops, so they are compiled. `entry.py` is not, as applications use it.
+Every write passes through these loops, so this module is compiled. `entry.py` is not compiled,
+because applications use its classes.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ def make_entries(term: Term, node_id: NodeId, first: int, kind: int, datas: Sequ
 
 
 def decode_records(buffer: bytes | memoryview) -> list[Entry]:
-    """Return the entries of consecutive records. For a bad one `decode_record` reports the reason.
+    """Return the entries of consecutive records. For a bad record, `decode_record` reports the
+    reason.
 
     Raises:
         RecordError: A record is damaged, or bytes are left over.

@@ -19,10 +19,10 @@ LogIndex = NewType("LogIndex", int)
 """A position in the log, from 1. The index 0 means "before the log"."""
 
 Ticket = NewType("Ticket", int)
-"""Number of a waiting caller. The core answers tickets; the runtime maps them to callers."""
+"""The number of a waiting caller. The core answers tickets, and the runtime maps them to callers."""
 
 IoId = NewType("IoId", int)
-"""Number of a write to the log; completions come in this order."""
+"""The number of a write to the log. Completions arrive in the order of these numbers."""
 
 Millis = float
 """Milliseconds on the node's monotonic clock."""
@@ -32,9 +32,9 @@ UNKNOWN_INCARNATION = Incarnation("0" * 32)
 
 
 class Boot(NamedTuple):
-    """One start of a data directory: its number, and a random name generated for it.
+    """One start of a node on a data directory: a sequence number, and a random name.
 
-    A directory restored from an older copy repeats the numbers with other names.
+    A directory that was restored from an older copy repeats the numbers, but with other names.
     """
 
     number: int
@@ -42,16 +42,15 @@ class Boot(NamedTuple):
 
 
 NEVER_STARTED: Final = Boot(0, "")
-"""Every start descends from it."""
+"""The boot from which every other boot descends."""
 
 Lineage = tuple[Boot, ...]
-"""The last starts of a node, newest first; empty: not reported (a transport without a data
-directory)."""
+"""The latest boots of a node, newest first. It is empty for a transport without a data directory."""
 
 
 def why_not_descended(lineage: Lineage, known: Boot, node_id: NodeId) -> str:
-    """Return why the newest of these starts does not descend from the `known` one of the same node;
-    empty if it does.
+    """Return why the newest boot of `lineage` does not descend from the `known` boot of the same
+    node, or "" if it does.
     """
     if lineage[0].number < known.number:
         return f"it was started {lineage[0].number} times, but its peers know start {known.number} of node {node_id}"

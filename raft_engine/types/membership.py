@@ -1,7 +1,7 @@
 """The members of a cluster: voter sets, learners and their addresses.
 
-A configuration names nodes by id and incarnation. A wiped node that returns is therefore another
-server, and one joint change can replace its old incarnation without changing any id.
+A configuration names nodes by id and incarnation. A wiped node that returns is therefore a
+different server, and one joint change can replace the old incarnation without changing any id.
 Source: dissertation 4.3; openraft `membership/`.
 """
 
@@ -56,7 +56,7 @@ class Membership(msgspec.Struct, frozen=True):
 
     @property
     def allows_rejoin(self) -> bool:
-        """Whether the others are a quorum without any one voter, so that it can be rebuilt from them."""
+        """Whether any one voter can be rebuilt, because the remaining voters are still a quorum."""
         return len(self.voter_ids()) >= 3
 
     def voters(self) -> set[PeerId]:

@@ -1,10 +1,10 @@
 """The messages between nodes.
 
-Every message travels in an envelope that names sender and receiver by id and incarnation; a message
-for another incarnation never reaches the core. Requests carry the sender's vote, the replication
-session and the heartbeat round, and answers repeat them, so that late answers are recognised.
-Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/message/`; etcd
-`tracker/`.
+Every message travels in an envelope that names the sender and the receiver by id and incarnation. A
+message for another incarnation never reaches the core. Requests carry the sender's vote, the
+replication session and the heartbeat round. Answers repeat these values, so that late answers are
+recognised. Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/message/`;
+etcd `tracker/`.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ from raft_engine.types.vote import Vote
 
 
 class VoteRequest(msgspec.Struct, frozen=True):
-    """A candidate requests a vote. With `pre_vote` it only asks whether the vote would be granted;
-    nothing is saved.
+    """A candidate's request for a vote.
 
-    `leadership_transfer`: the leader itself requested this election, so its lease does not prevent
-    it.
+    Attributes:
+        pre_vote: The candidate only asks whether the vote would be granted, and nothing is saved.
+        leadership_transfer: The leader itself requested this election, so the leader's lease does
+            not prevent it.
     """
 
     term: Term
@@ -53,12 +54,15 @@ class VoteResponse(msgspec.Struct, frozen=True):
 
 @final
 class AppendRequest(msgspec.Struct, frozen=True):
-    """Entries after `prev`, or none (a heartbeat). The entries follow the message as records and
-    are not encoded in it.
+    """The entries after `prev`, or a heartbeat without entries.
 
-    `check`: the target had acknowledged `prev` when this was sent, so if it lacks this entry it
-    lost a part of its log. `wants_answer`: False if the message only reports the commit index; a
-    target that agrees does not answer.
+    The entries are not encoded in the message, but follow it as records.
+
+    Attributes:
+        check: The target had acknowledged `prev` when this was sent. If the target lacks that
+            entry, it has lost a part of its log.
+        wants_answer: False if the message only reports the commit index. A target whose log matches
+            then does not answer.
     """
 
     vote: Vote
@@ -73,12 +77,16 @@ class AppendRequest(msgspec.Struct, frozen=True):
 
 @final
 class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer to an append request, with its session, check and round, and the node's own
-    `vote`.
+    """The answer to an append request. It repeats the request's session, check and round.
 
-    If accepted, `matching` is durable there. On a conflict, the target lacks `conflict` (the
-    request's `prev`), and `last` is its last log id at or before that index, a hint where to
-    continue. If rejected, `vote.term` is above the request's. `fitness` is the node's `Fitness` to lead.
+    Attributes:
+        vote: The answering node's own vote. If the request is rejected, its term is above the
+            request's.
+        matching: If the request is accepted, the last entry that is durable on the node.
+        conflict: On a conflict, the request's `prev`, which the node lacks.
+        last: On a conflict, the node's last log id at or before that index, as a hint where to
+            continue.
+        fitness: The node's `Fitness` to lead.
     """
 
     vote: Vote
@@ -95,8 +103,8 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
 class SnapshotChunk(msgspec.Struct, frozen=True):
     """A part of a snapshot of `meta.size_bytes` bytes, from `offset`.
 
-    The answer reports how much the receiver has, so that an interrupted transfer resumes there. The
-    bytes of a point are those of the state machine's file (`runtime/shipments.py`).
+    The answer reports how much the receiver has, so that an interrupted transfer resumes there. For
+    a checkpoint snapshot, the bytes are those of the state machine's file (`runtime/shipments.py`).
     """
 
     vote: Vote
@@ -113,9 +121,10 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
 
     Attributes:
         next_offset: How many bytes of this snapshot the receiver has stored.
-        installed: Whether the snapshot has replaced its state machine.
-        takes: The format of the files that its state machine takes in place of a full snapshot.
-        rejected: Why it has discarded this snapshot, if so.
+        installed: Whether the snapshot has replaced the receiver's state.
+        takes: The format of the files that the receiver's state machine accepts in place of a full
+            snapshot.
+        rejected: Why the receiver has discarded this snapshot, if it has.
     """
 
     vote: Vote
@@ -158,7 +167,11 @@ class ReadIndexRequest(msgspec.Struct, frozen=True):
 
 
 class ReadIndexResponse(msgspec.Struct, frozen=True):
-    """The index for a follower's read. With 0, the node does not lead; `leader` does, if not 0."""
+    """The index for a follower's read.
+
+    An index of 0 means that the answering node does not lead. `leader` then names the leader, or is
+    0.
+    """
 
     request_id: int
     index: LogIndex
@@ -179,4 +192,4 @@ Message = (
 )
 
 RESPONSES = (VoteResponse, AppendResponse, SnapshotChunkResponse, TransferResponse, ReadIndexResponse)
-"""Answers. They are sent over the connection on which the request came."""
+"""The answers, which are sent over the connection on which the request came."""

@@ -85,7 +85,7 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
 
 
 class CommitOutcome(msgspec.Struct, frozen=True):
-    """The entry is durable on a quorum, so it will be applied; possibly it is not yet."""
+    """The entry is durable on a quorum, so it will be applied. It may not be applied yet."""
 
     log_id: LogId
 

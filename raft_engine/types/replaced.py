@@ -1,9 +1,8 @@
-"""The clusters that this one has replaced, and the known starts of their nodes.
+"""The clusters that this cluster has replaced, and the known boots of their nodes.
 
 After the loss of a majority, a new cluster is made from the log of a surviving node. A node of the
-old cluster that starts again must not continue; one that has never stopped shows that the majority
-was not lost.
-Source: docs/disaster.md.
+old cluster that starts again must not continue. But an old node that has never stopped shows that
+the majority was not really lost. Source: docs/disaster.md.
 """
 
 from __future__ import annotations
@@ -19,14 +18,15 @@ from raft_engine.types.log_id import LogId
 REPLACED_MAX: Final = 16
 """The number of clusters that are kept, newest first."""
 BOOTS_MAX: Final = 64
-"""The number of starts that are kept for each of them, which limits the size of a handshake."""
+"""The number of boots that are kept for each replaced cluster, which limits the size of a handshake."""
 
 
 class KnownBoot(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A start of another node that this one knows, and the last address of its raft port.
+    """A boot of another node that this node knows, and the last address of that node's raft port.
 
-    `took_part`: the last start of that node that participated, if `boot` is on a copied directory
-    and has not taken part.
+    Attributes:
+        took_part: That node's last boot that participated, if `boot` is on a copied directory and
+            has not participated.
     """
 
     node_id: NodeId
@@ -41,10 +41,11 @@ class KnownBoot(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ReplacedCluster(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A cluster whose place another one has taken.
+    """A cluster that another cluster has replaced.
 
-    `boots`: the last known start of each node. `last`: its last entry that the successor continues;
-    None if version 0.2 made the successor.
+    Attributes:
+        boots: The last known boot of each node.
+        last: The last entry that the successor took over. None if version 0.2 made the successor.
     """
 
     cluster_id: str
@@ -52,8 +53,8 @@ class ReplacedCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     last: LogId | None = None
 
     def is_still_running(self, peer: PeerId, lineage: Lineage) -> bool:
-        """Return whether this start of `peer` was already running when the cluster was replaced:
-        the node never stopped.
+        """Return whether this boot of `peer` was already running when the cluster was replaced, so
+        that the node never stopped.
         """
         return any(known.peer == peer and known.boot == lineage[0] for known in self.boots if lineage)
 
@@ -62,8 +63,8 @@ Replaced = tuple[ReplacedCluster, ...]
 
 
 def merged(mine: Replaced, theirs: Iterable[ReplacedCluster]) -> Replaced:
-    """Return the combined knowledge of two members of one cluster, oldest first, with the latest
-    start of each node.
+    """Combine what two members of one cluster know, oldest cluster first, with the latest boot of
+    each node.
     """
     known = {cluster.cluster_id: cluster for cluster in mine}
     for cluster in theirs:

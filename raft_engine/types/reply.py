@@ -9,16 +9,16 @@ import msgspec
 BATCH_CALLS_MAX: Final = 64
 """The number of calls that one request of a process that is not a member may carry."""
 CALL_BYTES_MAX: Final = 12 * 1024 * 1024
-"""The size of an encoded command or query of a process that is not a member."""
+"""The largest encoded command or query that a client of `connect` may send."""
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """A result or an exception.
 
     Attributes:
-        value: the encoded result. It is empty if there is an error.
-        error: the name of the exception's type, or empty.
-        text: the exception's message.
+        value: The encoded result. It is empty if there is an error.
+        error: The name of the exception's type, or empty.
+        text: The exception's message.
         origin: `module:name` of the exception's type; empty before 0.4.0.
     """
 

@@ -13,7 +13,7 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 
 POINT_SUFFIX: Final = ".point"
-"""The end of the id of a point."""
+"""The suffix of the id of a checkpoint snapshot (a point)."""
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
@@ -22,9 +22,10 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
     Attributes:
         last_log_id: The last entry that the snapshot covers.
         membership: The last membership at or before that entry.
-        snapshot_id: The id of this build. Two snapshots of the same entry may differ in their
+        snapshot_id: The id of this snapshot. Two snapshots of the same entry may differ in their
             bytes.
-        size_bytes: The size of the encoded snapshot; for a point, that of the state on disk.
+        size_bytes: The size of the encoded snapshot. For a checkpoint snapshot, the size of the
+            state on disk.
     """
 
     last_log_id: LogId = BEFORE_LOG
@@ -34,7 +35,9 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
 
     @property
     def is_point(self) -> bool:
-        """Whether the snapshot has no data of its own, as a `DurableStateMachine` holds them."""
+        """Whether this is a checkpoint snapshot: it has no data of its own, because a
+        `DurableStateMachine` holds the data.
+        """
         return self.snapshot_id.endswith(POINT_SUFFIX)
 
 

@@ -1,7 +1,7 @@
 """The exceptions that msgspec raises for malformed bytes.
 
-These are its own errors and those it lets through: text that is not UTF-8 (`UnicodeDecodeError`, a
-`ValueError`), and nesting that is too deep.
+Besides its own errors, msgspec lets two others through: `UnicodeDecodeError` (a `ValueError`) for
+text that is not UTF-8, and `RecursionError` for nesting that is too deep.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The vote of a node, which is the logical time of Raft.
 
-A term has one leader: in a term a node votes for one candidate, and a leader of that term replaces
-the vote.
-Source: Raft paper 5.2; openraft `docs/data/vote.md` (standard mode).
+A term has at most one leader. A node votes for one candidate in a term, and replaces that vote when
+it learns which node has won the term. Source: Raft paper 5.2; openraft `docs/data/vote.md`
+(standard mode).
 """
 
 from __future__ import annotations

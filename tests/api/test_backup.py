@@ -112,7 +112,7 @@ class Gated(Words):
 async def test_a_caller_that_timed_out_gets_an_error_and_the_next_a_backup(make):
     cluster = await make(1, make_machine=Gated)
     leader = await cluster.leader()
-    with pytest.raises(Refused, match="no complete backup within") as refused:
+    with pytest.raises(Refused, match="not finished within") as refused:
         await leader.backup(timeout_s=0.1)
     assert refused.value.code is RefusalCode.TIMED_OUT
     cluster.machines[1].gate.set()

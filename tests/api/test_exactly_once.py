@@ -197,7 +197,7 @@ class OnDisk(Words):
 
 
 def test_a_machine_that_keeps_its_state_by_itself_is_refused():
-    with pytest.raises(ValueError, match="SessionTable of its own"):
+    with pytest.raises(ValueError, match="use a SessionTable"):
         ExactlyOnce(OnDisk()).applied()
     assert BEFORE_LOG == ExactlyOnce(Words()).applied()
 
@@ -286,7 +286,7 @@ async def test_a_write_whose_session_ends_after_a_lost_answer_is_in_doubt():
         return results
 
     line.machine.apply = apply
-    with pytest.raises(OutcomeUnknown, match="may have been applied before"):
+    with pytest.raises(OutcomeUnknown, match="may have been applied"):
         await session.write(b"a")
     assert ["a"] == line.machine.inner.words
 

@@ -48,7 +48,7 @@ def test_a_whole_number(written, meant):
 
 @pytest.mark.parametrize("written", ["1.000", "10,000", "1'000", "1 000"])
 def test_a_grouped_number_is_refused_as_it_may_mean_two(written):
-    with pytest.raises(ValueError, match=r"may mean two numbers; write 10?000 if that is meant"):
+    with pytest.raises(ValueError, match=r"is ambiguous; write 10?000 if that is meant"):
         whole_number(written)
 
 

@@ -291,7 +291,7 @@ def test_the_form_of_a_file_that_cannot_be_used_is_named(authority, tmp_path, wr
     assert cause in str(raised.value).removeprefix(str(tmp_path))
 
 
-@pytest.mark.parametrize(("form", "cause"), [("no line end", "lacks a line end"), ("UTF-16", "is in UTF-16")])
+@pytest.mark.parametrize(("form", "cause"), [("no line end", "lacks a line break"), ("UTF-16", "is in UTF-16")])
 def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
     cert, key = authority.node(8)
     key.write_bytes(FORMS[form](cert.read_bytes(), key.read_bytes()))

@@ -188,7 +188,7 @@ def test_a_token_file_holds_roles_names_and_hashes(tmp_path):
         ("", "has no token"),
         ("# nothing\n", "has no token"),
         ("read me\n", "line 1: 2 words"),
-        ("root me sha256:00\n", "the role is none of"),
+        ("root me sha256:00\n", "the role must be one of"),
         ("read me SECRETSECRET\n", "not the token itself"),
         ("read me sha256:00\n", "64 hex digits"),
         ("read me sha256:" + "z" * 64, "64 hex digits"),

@@ -711,7 +711,7 @@ async def test_a_node_that_ran_since_it_was_stopped_is_not_wiped(node, client, r
     node.raft = None
     reply = await client.post("/v1/node/wipe", json=WIPE | {name: ENGINE_RUN | ran_since})
     assert (reply.status_code, reply.json()["code"], node.calls) == (412, "precondition_failed", [])
-    assert "ran since" in reply.json()["detail"]
+    assert "has run since" in reply.json()["detail"]
 
 
 RESTORE = {"confirm_node": 1, "confirm_cluster": "demo", "retired": "retired-20261124T120000Z"}

@@ -119,8 +119,8 @@ def test_short_options_combine(cluster, raftctl):
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [
-        ("1.000", "'1.000' may mean two numbers; write 1000 if that is meant"),
-        ("10,000", "'10,000' may mean two numbers; write 10000 if that is meant"),
+        ("1.000", "'1.000' is ambiguous; write 1000 if that is meant"),
+        ("10,000", "'10,000' is ambiguous; write 10000 if that is meant"),
         ("10.0", "'10.0' is not a whole number"),
         ("0", "0 is out of range: at least 1"),
     ],

@@ -155,7 +155,7 @@ def test_an_http_endpoint_beside_an_authority_is_reached_without_the_token(raftc
 
 def test_a_node_without_tls(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, None)
-    assert "speaks no TLS" in message
+    assert "does not use TLS" in message
     assert "http://" in hint
 
 
@@ -168,7 +168,7 @@ def test_a_caller_that_is_refused_is_12_and_nothing_was_carried_out(raftctl, aut
         assert ("certificate_refused", True) == (missing["code"], "--cert FILE --key FILE" in missing["hint"])
         assert "as expired, valid until 20" in raftctl(f"{options} {client(expired)} {line}", code=12).error["message"]
         unknown = raftctl(f"{options} {client(stranger.client('x'))} {line}", code=12).error
-        assert "does not know the authority" in unknown["message"]
+        assert "does not know the CA" in unknown["message"]
         assert [] == node.asked
         raftctl(f"{options} {client(authority.client('x'))} status")
 
@@ -263,7 +263,7 @@ def test_the_certificate_of_a_node_is_shown_and_whether_it_is_trusted(raftctl, a
 
 def test_a_node_that_shows_none_is_4(raftctl, authority, node):
     with node.serving(None, authority.file, ssl.CERT_OPTIONAL) as url:
-        assert "speaks no TLS" in raftctl(f"cert show {url}", code=4).err
+        assert "does not use TLS" in raftctl(f"cert show {url}", code=4).err
     assert "connection refused" in raftctl(f"cert show {url}", code=4).err
 
 
@@ -345,4 +345,4 @@ def test_doctor_names_the_remedy_of_a_node_whose_certificate_is_not_accepted(raf
     assert ("answers", True) == (finding["rule"], finding["fix"].startswith("renew it: raftctl cert renew node-1"))
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
         [finding] = raftctl(f"-e {url} --cacert {authority.file} doctor -o json", code=4).data["findings"]
-    assert "use http://, or switch TLS on there" == finding["fix"]
+    assert "use http://, or enable TLS on that node" == finding["fix"]

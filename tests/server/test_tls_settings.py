@@ -225,7 +225,7 @@ def test_the_command_for_an_authority_that_ends_renews_the_authority(tmp_path, m
     monkeypatch.setattr(time, "time", lambda: then)
     hints = {alarm.detail.partition(" in ")[0]: alarm.hint for alarm in watch.alarms}
     assert hints["the certificate"].startswith("raftctl cert node 1 --renew")
-    assert next(hint for what, hint in hints.items() if what.startswith("the authority")).startswith(
+    assert next(hint for what, hint in hints.items() if what.startswith("the CA")).startswith(
         "raftctl cert ca --renew"
     )
 
@@ -255,7 +255,7 @@ def test_a_file_that_every_user_can_write_is_an_alarm(tmp_path):
 def test_the_certificate_of_the_node_is_no_authority(tmp_path):
     cert, _key = Authority(tmp_path).node(1)
     (tmp_path / "ca.crt").write_bytes(cert.read_bytes())
-    with pytest.raises(ConfigError, match=r"ca\.crt holds the certificate of this node, and no authority; name the file"):
+    with pytest.raises(ConfigError, match=r"ca\.crt holds the certificate of this node instead of a CA; set tls\.ca"):
         watch_of(tmp_path)
 
 

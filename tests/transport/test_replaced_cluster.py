@@ -71,8 +71,8 @@ async def test_a_node_started_after_it_was_given_up_is_ordered_to_end(transport)
 async def test_a_node_that_never_ended_goes_on_and_both_sides_know(transport):
     new, old = await meet(transport, (LAST_KNOWN, Boot(2, "second")))
     assert old.superseded.empty()
-    assert "never ended" in new.succession.rivals[RETURNED]
-    assert "two run" in old.succession.rivals[peer(1)]
+    assert "never stopped" in new.succession.rivals[RETURNED]
+    assert "both run" in old.succession.rivals[peer(1)]
 
 
 async def test_a_node_logs_its_identity_before_it_listens(transport):

@@ -423,7 +423,7 @@ async def test_a_peer_that_does_not_read_is_cut_off_and_the_others_are_served(st
             if connection is not None and connection.is_open:
                 assert connection._outgoing_bytes + connection._transport.get_write_buffer_size() <= limit + 101_000
             sent += 1
-        assert (BOB, "queue full: it does not read what is sent") == await events.losses.get()
+        assert (BOB, "queue full: the peer is not reading its messages") == await events.losses.get()
         assert alice.dropped_count >= 1
         alice.set_peers({})
     assert carol_events.messages.empty()

@@ -148,7 +148,7 @@ async def test_the_refused_side_receives_the_reason(start, authority):
     both = authority.folder / "both.crt"
     both.write_bytes(authority.pem + late.pem)
     carol = await start(BOB, tls_of(late, 2, ca=both))
-    assert "does not know the authority (CN=late authority)" in await refusal(carol, alice)
+    assert "does not know the CA (CN=late authority)" in await refusal(carol, alice)
 
 
 async def test_an_expired_peer_is_named_with_its_date(start, authority, tmp_path):

@@ -47,7 +47,8 @@ class Connection(ParsingConnection):
 
     flow: _Flow
 
-    # What a plain request touches lies side by side, not scattered over uvicorn's large dictionary.
+    # The fields that a plain request touches are slots, so they lie together in memory and not in
+    # uvicorn's large dictionary.
     __slots__ = (
         "_fast_path",
         "_held",
@@ -76,7 +77,7 @@ class Connection(ParsingConnection):
         self._slots_max = SLOTS_MAX
         """0 while the client does not read its replies."""
         self._partial = b""
-        """The beginning of an incomplete plain request."""
+        """The beginning of an incomplete fast-path request."""
         self._held: bytearray | None = None
         """Data after a request that has to wait for earlier replies."""
         self.host = ""
@@ -133,11 +134,11 @@ class Connection(ParsingConnection):
             self._take(self._fast_path, data)
 
     def _take(self, fast_path: FastPath, data: bytes) -> None:
-        """Begin every plain request in `data`; the first other one goes to the parser, with
+        """Begin the plain requests in `data`. The first other request goes to the parser, with
         everything after it.
 
-        Consecutive writes run concurrently, as the log keeps their order, and so do consecutive
-        reads, whose order does not matter (RFC 9112 9.3.2).
+        Consecutive writes run concurrently, because the log keeps their order. Consecutive reads
+        also run concurrently, because their order does not matter (RFC 9112 9.3.2).
         """
         at, end = 0, len(data)
         while at < end:

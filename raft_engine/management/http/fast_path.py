@@ -1,17 +1,24 @@
-"""The fast path for plain key-value requests: parses the bytes directly and calls the engine.
+"""The fast path for plain key-value requests, which parses the bytes directly and calls the engine.
 
-Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical headers. Such a
-request needs no parser object, task, future or timer: a header block that was parsed once is
-recognised by its bytes.
+**Problem.** Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical
+headers. These requests share one event loop with the engine, so their cost limits the node's
+throughput.
 
-Rules:
-- Only unambiguous requests are accepted: one form of the request line, known headers without effect
-  here, each once, and a declared length. All others go unchanged to the parser and the application,
-  which also produce every refusal.
-- Replies are sent in the order of the requests. A request of another method, or one for the parser,
-  waits until all earlier ones are answered.
+**Why the simple answer fails.** ASGI needs a parser object, a task, a future and a timer for each
+request. A protocol class that works on the bytes is several times as fast. But a second HTTP parser
+could disagree with the first one, or with a proxy.
+
+**Design.** A header block that was parsed once is recognised by its bytes. Three rules keep the two
+paths equal:
+
+- The fast path accepts only unambiguous requests: one form of the request line, a declared length,
+  and known headers that have no effect here and occur once. All other requests go unchanged to the
+  parser and the application, which also produce every refusal.
+- Replies are sent in the order of the requests. A request with another method, or a request for the
+  parser, waits until all earlier requests are answered.
 - The replies are the same as without the fast path (tests/management/test_fast_path.py).
-A protocol class on the bytes is several times as fast as ASGI. Source: RFC 9112.
+
+Source: RFC 9112.
 """
 
 from __future__ import annotations
@@ -57,8 +64,9 @@ BODY_BYTES_MAX: Final = 64 * 1024
 """Larger values go to the parser, which collects them in pieces; the time of parsing does not
 matter for them."""
 QUEUED_VALUE_BYTES_MAX: Final = 4 * 1024
-"""A larger value is copied into a reply only when that can be sent. So the replies of 256 requests
-take no more memory than the one reply that the parser holds."""
+"""A larger value is copied into a reply only when that reply can be sent. So the replies to 256
+requests take no more memory than the one reply that the parser holds.
+"""
 HEADS_MAX = 512
 """The number of header blocks that are kept; a client uses one or two."""
 _HEAD_AGE_S: Final = 0.01
@@ -104,9 +112,11 @@ _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
-    """A parsed header block: the length of the body (None: not declared), whether it must be
-    checked for each request, whether the certificate of the connection decides, the digest of its
-    token (b"": not needed), the permissions of that, and the intended cluster.
+    """A parsed header block.
+
+    It holds the declared length of the body (or None), whether the block must be checked for each
+    request, whether the connection's certificate decides the access, the digest of the token (empty
+    if none is needed), the token's permissions, and the intended cluster.
     """
 
     content_length: int | None
@@ -120,7 +130,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A complete plain request. `value` None: it is a read with the given `consistency`."""
+    """A complete plain request. If `value` is None, the request is a read with the given `consistency`."""
 
     key: bytes
     value: bytes | None
@@ -155,9 +165,12 @@ class FastPath:
     # -- input -------------------------------------------------------------------------------------
 
     def find(self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None) -> Request | None:
-        """Return the plain request at `at` from the address `client`; `MORE`: it is incomplete;
-        None: it must go to the parser. So must the first request with a token from each address.
-        `certificate`: that of the connection, which counts only without a token.
+        """Return the plain request at position `at`, `MORE` if it is incomplete, or None if it must
+        go to the parser.
+
+        The first request with a given token from each address always goes to the parser. `client`
+        is the client's address. `certificate` is the connection's certificate, which counts only if
+        there is no token.
         """
         start = data[at : at + _TARGET_AT]
         is_put = start == _PUT
@@ -246,8 +259,8 @@ class FastPath:
         return self._written
 
     def read(self, key: bytes, is_next: bool) -> bytes:
-        """Return the reply to a read that may be served now; empty: it is large, and not the next
-        one to be sent.
+        """Return the reply to a read that may be served now. The result is empty if the value is
+        large and its reply is not the next one to be sent.
         """
         store = self.context.node.store
         try:
@@ -308,9 +321,11 @@ class FastPath:
 
 
 class Slot:
-    """One request in progress, with its place in the order of replies. `reply` None: not answered
-    yet; `answered` is called afterwards. `reply` empty: a large value, which `resume` reads. No
-    struct of msgspec, as mypyc could not call its methods directly.
+    """One request in progress, with its place in the order of replies.
+
+    `reply` is None until the request is answered, and `answered` is called then. An empty `reply`
+    stands for a large value, which `resume` reads. This class is not a msgspec struct, because
+    mypyc could not call a struct's methods directly.
     """
 
     __slots__ = ("answered", "begun", "fast_path", "is_next", "is_read", "key", "raft", "reply", "security", "ticket")
@@ -376,8 +391,8 @@ class Slot:
             self.answered()
 
     def resume(self) -> None:
-        """Read a large value, as its reply is the next one. If `reply` is None afterwards, the
-        value is being fetched and `answered` follows.
+        """Read a large value, because its reply is next. If `reply` is None afterwards, the value
+        is being fetched and `answered` will be called.
         """
         node = self.fast_path.context.node
         self.is_next, self.begun, self.reply = True, self.fast_path.now(), None
@@ -395,7 +410,7 @@ class Slot:
         fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key, self.is_next)))
 
     def time_out(self) -> None:
-        """End the wait. The outcome is unknown, unless it is a write that was not appended."""
+        """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
         if self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket):
             problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
         elif self.method == "PUT":

@@ -51,8 +51,8 @@ class LingeringTransport(asyncio.Transport):
             self._socket.close()
 
     def release(self) -> None:
-        """Drop the reference to the connection, which has ended: the garbage collector, which would
-        have to find the cycle, hardly ever runs in a node.
+        """Drop the reference to the closed connection. It forms a cycle, and the garbage collector
+        hardly ever runs in a node.
         """
         self._is_sending = _is_over
 

@@ -49,8 +49,11 @@ class StatusSource(Protocol):
 
 
 class ParsingConnection(HttpToolsProtocol):
-    """One client connection. `begun`: since when the rest of a request is awaited; `idle_from`:
-    since when no request is in progress.
+    """One client connection.
+
+    Attributes:
+        begun: Since when the rest of a request is awaited.
+        idle_from: Since when no request is in progress.
     """
 
     def __init__(self, **kwargs: Any) -> None:
@@ -67,7 +70,7 @@ class ParsingConnection(HttpToolsProtocol):
         self._is_in_headers = False
         self._header_bytes = 0
         self._unfinished_bytes = 0
-        """Parsed since the last end of a head, of a piece of a body, or of a request."""
+        """The bytes parsed since the end of the last head, piece of a body, or request."""
         self._body_bytes = self._body_step = 0
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""

@@ -19,8 +19,8 @@ _CLOSE = (b"connection", b"close")
 
 
 class Cycle(RequestResponseCycle):
-    """`start`: the first message of a reply, kept until the next one shows whether the reply is
-    complete.
+    """One reply. `start` is its first ASGI message, which is kept until the next message shows
+    whether the reply is complete.
     """
 
     start: Any = None

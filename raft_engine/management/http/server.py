@@ -76,9 +76,10 @@ class ManagementServer:
         self._sweeping: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; return the port (`port` 0: any free one).
+        """Start listening, and return the port. A `port` of 0 takes any free port.
 
-        Raises: TransportError: it is not possible to listen on the address.
+        Raises:
+            TransportError: The address cannot be listened on.
         """
         self._serving = asyncio.create_task(self._server.serve([]), name="management")
         ready = asyncio.create_task(self._server.ready.wait())

@@ -149,8 +149,8 @@ def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: C
 
 
 def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
-    """Return the nodes fenced by any leader, or not reached by the leader of the latest term. They
-    cannot acknowledge writes.
+    """Return the nodes that any leader has fenced, or that the leader of the latest term cannot
+    reach. They cannot acknowledge writes.
     """
     leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
     latest = max((status.term for status in leaders), default=0)

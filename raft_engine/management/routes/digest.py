@@ -42,11 +42,13 @@ async def digest(call: Call) -> Reply:
         # requested before the entry is applied, so that no newer mark is computed first
         store.digest_at(index)
         if not await context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
-            detail = f"applied up to {store.last_applied.index}, not yet {index}"
+            detail = f"this node has applied the log up to entry {store.last_applied.index}, not yet {index}"
             raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request with a longer wait")
         marked = store.digest_at(index)
         if marked is None:
-            raise _no_digest(index, "no mark was applied there, a snapshot covered it, or newer marks replaced it")
+            raise _no_digest(
+                index, "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
+            )
         asked = marked
     # Do not await the digest itself: other requests share it, and a cancelled request would cancel
     # it.
@@ -55,12 +57,12 @@ async def digest(call: Call) -> Reply:
     if not value.done():
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
     if value.cancelled():
-        raise _no_digest(asked.log_id.index, "newer marks replaced it before it was computed, or the engine was stopped")
+        raise _no_digest(asked.log_id.index, "newer requests replaced it before it was computed, or the engine was stopped")
     return json_reply(schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program))
 
 
 def _no_digest(index: int, why: str) -> ProblemError:
-    hint = 'mark another point: POST /v1/barrier {"digest": true}'
+    hint = 'request a new digest: POST /v1/barrier {"digest": true}'
     return ProblemError("digest_not_available", f"no digest of index {index}: {why}", hint=hint)
 
 

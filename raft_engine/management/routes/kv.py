@@ -105,7 +105,9 @@ class KeyValueRoutes:
     async def answer(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         """Return the complete reply.
 
-        May raise ProblemError, RaftError or ClientGoneError.
+        Raises:
+            ProblemError, RaftError: The request is refused, or has failed.
+            ClientGoneError: The client closed the connection.
         """
         method: str = scope["method"]
         path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
@@ -188,7 +190,11 @@ class KeyValueRoutes:
         return written_reply(await self._write(data, options.timeout_s), repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
-        """Return the entry's data for a body. May raise ProblemError."""
+        """Return the entry's data for a body.
+
+        Raises:
+            ProblemError: The body is invalid.
+        """
         request = decode_json(body, state_of(scope).headers, self._operations)
         try:
             operations, changes_operators = operations_of(request)
@@ -210,18 +216,19 @@ class KeyValueRoutes:
     ) -> WriteOutcome:
         """Write if the preconditions hold.
 
-        An entry can require one revision, or that the key is absent. For other preconditions the
-        current revision is read and checked, and the write requires that it has not changed;
-        otherwise this is repeated.
+        An entry can require one revision, or that the key is absent. For any other precondition,
+        the current revision is read and checked, and the write then requires that same revision. If
+        the revision has changed meanwhile, these steps are repeated.
 
-        May raise ProblemError.
+        Raises:
+            ProblemError: A precondition does not hold, or the key keeps changing.
         """
         condition = None if wanted is None else wanted.as_condition()
         if wanted is None or condition is not None:
             return await self._write(encode(condition), timeout_s)
         if repeat_key is not None:
             hint = "name one revision in If-Match, or use If-None-Match: *"
-            raise malformed("with an Idempotency-Key, a condition must be a single one", hint)
+            raise malformed("a request with an Idempotency-Key can have only a single condition", hint)
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         self._context.raft()  # a stopped engine has no store
@@ -282,7 +289,7 @@ class KeyValueRoutes:
         after = _key_in_query(query, "after")
         packed = query.get("packed")
         if packed is not None and packed not in PACKED:
-            raise malformed(f"packed={printable(packed.decode('latin-1'))} is none of rows, revisions, keys, count")
+            raise malformed(f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, count")
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         await self._until_readable(query)
@@ -297,7 +304,7 @@ class KeyValueRoutes:
         consistency = query.get("consistency", b"linearizable")
         if consistency not in _CONSISTENCIES:
             word = printable(consistency.decode("latin-1"))
-            raise malformed(f"consistency={word} is none of linearizable, lease, stale")
+            raise malformed(f"consistency={word} must be one of linearizable, lease, stale")
         timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
         raft = self._context.raft()
         if consistency == b"stale":

@@ -11,10 +11,10 @@ from raft_engine.management.schema import DeleteOperation, OperationsRequest, Pu
 
 
 def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:
-    """Return the store's operations, and whether one changes a key that belongs to raftctl.
+    """Return the store's operations, and whether any of them changes a key that belongs to raftctl.
 
     Raises:
-        ValueError: One has no key, or two.
+        ValueError: An operation has no key, or two keys.
         ProblemError: A value is too long.
     """
     operations: list[Operation] = []

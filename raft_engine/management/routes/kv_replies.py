@@ -77,10 +77,12 @@ def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -
 
 
 def check_has_data(node: NodeControl) -> None:
-    """Refuse reads of a node that has no data yet, or is out of service: even a stale read must not
-    report that keys are missing.
+    """Refuse reads on a node that has no data yet, or is out of service.
 
-    May raise ProblemError.
+    Even a stale read must not report that keys are missing.
+
+    Raises:
+        ProblemError: The node cannot serve reads.
     """
     metrics = metrics_of(node)
     if metrics.recovery is not None:

@@ -64,9 +64,10 @@ def _leading(call: Call) -> Raft:
 
 
 def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
-    """Refuse to add a voter that lost its data: it has to rejoin instead.
+    """Refuse to add a voter that lost its data, because such a voter has to rejoin instead.
 
-    May raise ProblemError.
+    Raises:
+        ProblemError: The node is a voter in another incarnation.
     """
     membership = metrics_of(call.context.node).membership.membership
     incarnations = {voter.incarnation for voter in membership.voters() if voter.node_id == peer.node_id}

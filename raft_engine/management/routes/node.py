@@ -62,7 +62,7 @@ async def restore(call: Call) -> Reply:
 
 
 async def retire(call: Call) -> Reply:
-    """A repeated request finds another incarnation, and changes nothing."""
+    """Retire the data directory. A repeated request finds another incarnation, and changes nothing."""
     body: schema.RetireRequest = call.body
     context = call.context
     node, retired = context.node, ""
@@ -129,7 +129,7 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
         detail = (
             f"expected boot {expected.boot_count}, engine start {expected.engine_starts} of incarnation "
             f"{expected.incarnation[:8]}; this is boot {present.boot_count}, engine start {present.engine_starts} of "
-            f"{present.incarnation[:8]}: the node ran since"
+            f"{present.incarnation[:8]}: the engine has run since it was stopped"
         )
         raise ProblemError(
             RefusalCode.PRECONDITION_FAILED.value, detail, hint="stop it again, and wipe it after a new barrier"
@@ -139,7 +139,7 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
 async def shutdown(call: Call) -> Reply:
     call.context.check_expectation(call.body.expect)
     call.context.node.request_shutdown()
-    return acted(call, "shutdown", {}, TriggerOutcome(True, False, "the process ends when the replies are sent"))
+    return acted(call, "shutdown", {}, TriggerOutcome(True, False, "the process exits once the replies are sent"))
 
 
 NODE_ENDPOINTS: Final = (

@@ -41,9 +41,9 @@ _ANY_BODY: Final = ("too_large", "unsupported_media_type", "unknown_transfer_cod
 _ANY_MUTATION: Final = ("idempotency_key_in_use", "idempotency_key_reused")
 
 _PARAMETERS: Final[dict[str, str]] = {
-    "since": "The ETag of the status the caller has.",
-    "wait": "How long to wait for the effect: 500ms, 5s, 2m or 0. Default 5s; for a long poll 0.",
-    "forward": "redirect: a node that does not lead replies 307 with the leader's address.",
+    "since": "The ETag of the status that the caller already has.",
+    "wait": "How long to wait for the effect: 500ms, 5s, 2m or 0. The default is 5s, or 0 for a long poll.",
+    "forward": "With `redirect`, a node that does not lead replies 307 with the leader's address.",
     "expect": 'The same as `expect` in the body, as JSON, for clients that send no body: {"term":7}.',
     "at": "Index of the entry that marked the digest (POST /v1/barrier with digest).",
     "consistency": "linearizable (default), lease or stale.",
@@ -51,16 +51,16 @@ _PARAMETERS: Final[dict[str, str]] = {
     "prefix": "Only keys that begin with this.",
     "limit": "Maximum number of items; default 100.",
     "after": "Only keys after this one: `next` of the previous reply.",
-    "packed": "rows, revisions, keys or count: only that, in msgpack, with up to 20,000 keys (docs/clients.md).",
+    "packed": "Return only rows, revisions, keys or a count, in msgpack, for up to 20,000 keys (docs/clients.md).",
     "prefix_base64": "The same as prefix, for keys that are not UTF-8.",
     "after_base64": "The same as after, for keys that are not UTF-8: `next_base64` of the previous reply.",
 }
 _HEADERS: Final[dict[str, str]] = {
-    "X-Raft-Cluster": "The id of its cluster; missing on a node that belongs to none yet.",
+    "X-Raft-Cluster": "The id of the node's cluster. It is missing if the node belongs to no cluster yet.",
     "X-Raft-Node": "The answering node.",
     "X-Raft-Term": "Its term.",
-    "X-Raft-Leader": "The leader it knows; 0: none.",
-    "X-Raft-Applied": "Index of the last entry it applied.",
+    "X-Raft-Leader": "The leader that the node knows, or 0.",
+    "X-Raft-Applied": "Index of the last entry that the node has applied.",
 }
 
 

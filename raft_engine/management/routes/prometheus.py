@@ -67,8 +67,8 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
         "raft_state", "gauge", "1 for the current state.", [({"state": s.value}, s is metrics.state) for s in ServerState]
     )
     gauge("raft_term", "Current term.", metrics.term)
-    gauge("raft_leader_id", "Id of the known leader; 0: none.", metrics.leader or NOBODY)
-    gauge("raft_fatal", "1: the engine failed.", (node.fatal or metrics.fatal) is not None)
+    gauge("raft_leader_id", "Id of the known leader, or 0.", metrics.leader or NOBODY)
+    gauge("raft_fatal", "1 if the engine failed.", (node.fatal or metrics.fatal) is not None)
     _service(metrics, node.comparison, gauge)
     for pointer in ("last_log", "committed", "applied", "snapshot", "purged"):
         gauge(f"raft_{pointer}_index", f"Index of the {pointer.replace('_', ' ')} entry.", getattr(metrics, pointer).index)
@@ -77,21 +77,31 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     gauge("raft_learners", "Learners of the effective membership.", len(metrics.membership.membership.learners))
     gauge("raft_data_free_bytes", "Free space of the data directory's file system.", node.free_bytes())
     gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
-    gauge("process_max_fds", "Their limit. Clients are refused before the node itself runs out.", descriptors_max())
+    gauge(
+        "process_max_fds",
+        "The limit of open files. Clients are refused before the node itself runs out of files.",
+        descriptors_max(),
+    )
     _store(node.store, counts, backed_up_at, gauge)
     gauge("raft_vote_term", "Term of the vote.", metrics.vote.term)
-    gauge("raft_vote_for", "Id of the node that the vote was given to; 0: none.", metrics.vote.node_id)
-    gauge("raft_vote_committed", "1: that node is known to be the leader of the term.", metrics.vote.committed)
+    gauge("raft_vote_for", "Id of the node that the vote was given to, or 0.", metrics.vote.node_id)
+    gauge(
+        "raft_vote_committed",
+        "1 if the node that was voted for is known to be the leader of the term.",
+        metrics.vote.committed,
+    )
     gauge(
         "raft_membership_log_index", "Index of the entry that set the effective membership.", metrics.membership.log_id.index
     )
-    gauge("raft_membership_committed", "1: that entry is committed.", metrics.membership == metrics.committed_membership)
-    gauge("raft_membership_joint", "1: a joint configuration is in effect.", metrics.membership.membership.is_joint)
-    gauge("raft_building_snapshot", "1: a snapshot is being built.", metrics.building_snapshot)
-    gauge("raft_restoring_snapshot", "1: a snapshot from the leader is being installed.", metrics.restoring is not None)
     gauge(
-        "raft_transfer_to", "Id of the node that leadership is being transferred to; 0: none.", metrics.transfer_to or NOBODY
+        "raft_membership_committed",
+        "1 if the effective membership is committed.",
+        metrics.membership == metrics.committed_membership,
     )
+    gauge("raft_membership_joint", "1 if a joint configuration is in effect.", metrics.membership.membership.is_joint)
+    gauge("raft_building_snapshot", "1 if a snapshot is being taken.", metrics.building_snapshot)
+    gauge("raft_restoring_snapshot", "1 if a snapshot from the leader is being installed.", metrics.restoring is not None)
+    gauge("raft_transfer_to", "Id of the node that leadership is being transferred to, or 0.", metrics.transfer_to or NOBODY)
     if node.raft is not None:
         _counters(node.raft.counters, family)
     if metrics.last_quorum_acked_ms_ago is not None:
@@ -128,7 +138,7 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     family(
         "raft_revert_armed",
         "gauge",
-        "1: the target may rejoin once with less data than it acknowledged.",
+        "1 if the target may rejoin once with less data than it acknowledged.",
         [(which, target.revert_armed_ms is not None) for which, target in targets],
     )
     alarms = {(alarm.code, alarm.node or NOBODY) for alarm in (*node.alarms, *metrics.alarms)}
@@ -159,20 +169,20 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
 
 
 def _service(metrics: RaftMetrics, compared: Comparison | None, gauge: Callable[[str, str, float], None]) -> None:
-    gauge("raft_recovering", "1: the node was wiped and has not caught up yet.", metrics.recovery is not None)
+    gauge("raft_recovering", "1 if the node was wiped and has not caught up yet.", metrics.recovery is not None)
     gauge(
         "raft_out_of_service",
-        "1: the state machine is damaged or not verified, so the node only votes.",
+        "1 if the state machine is damaged or not verified, so the node only votes.",
         bool(metrics.out_of_service),
     )
     gauge(
         "raft_scrub_timestamp_seconds",
-        "When the state was last read without an error; 0: not since the engine started.",
+        "When the state was last read without an error, or 0 if not since the engine started.",
         0 if compared is None else round(compared.finished_at),
     )
     gauge(
         "raft_scrub_equal_voters",
-        "Other voters that had the same state then.",
+        "Other voters that had the same state in the last scrub.",
         0 if compared is None else len(compared.equal),
     )
 
@@ -181,7 +191,8 @@ def _tls(
     tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], family: Callable[[str, str, str, Iterable[Sample]], None]
 ) -> None:
     path = loaded.own.path(time.time())
-    # Of two intermediates with one subject, the one that ends first is written last, and stays.
+    # Of two intermediates with the same subject, the one that expires first is written last, and so
+    # is kept.
     intermediates = {one.subject: one for one in sorted(path.intermediates, key=lambda one: -one.not_after)}
     known = [
         ("own", NOBODY, path.own),
@@ -198,13 +209,13 @@ def _tls(
     family(
         "raft_tls_renewal_due_seconds",
         "gauge",
-        "When it should be renewed: 30 days before it expires, or after three quarters of a shorter lifetime.",
+        "When a certificate should be renewed: 30 days before it expires, or after three quarters of a shorter lifetime.",
         [({"which": which, "node": node, "subject": one.subject}, one.renewal_due) for which, node, one in known],
     )
     family(
         "raft_tls_trusted_not_after_seconds",
         "gauge",
-        "When each authority in tls.ca expires, in use or not.",
+        "When each CA in tls.ca expires, in use or not.",
         [
             ({"subject": one.subject, "fingerprint": one.fingerprint}, one.not_after)
             for one in dict.fromkeys(loaded.own.authorities)
@@ -282,7 +293,9 @@ _EVENTS = (
     "transfer_started",
     "two_leaders",
 )
-"""Their counters exist from the start: Prometheus sees no increase in one that appears with 1."""
+"""The counters of these events exist from the start, because Prometheus sees no increase in a
+counter that first appears with 1.
+"""
 _MESSAGES: Mapping[type, str] = {
     AppendRequest: "heartbeat",
     AppendResponse: "append_answer",

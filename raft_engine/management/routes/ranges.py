@@ -17,10 +17,10 @@ _RANGE: Final = re.compile(rb"bytes=[ \t]*(?:(\d{1,18})-(\d{0,18})|-(\d{1,18}))[
 
 
 def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
-    """Return the requested offsets; None: everything.
+    """Return the requested offsets, or None for the whole content.
 
     Args:
-        tag: the strong entity tag of the content. With another tag in If-Range everything is sent.
+        tag: The strong entity tag of the content. If If-Range has another tag, everything is sent.
 
     Raises:
         ProblemError: The range is empty.

@@ -1,7 +1,7 @@
 """Routes that show the settings and clients of a node, so that nodes can be compared.
 
-No hash of a token leaves a node, as it would help to guess the token. An admin who has the tokens
-file may ask whether the node uses it.
+No hash of a token leaves a node, because a hash would help to guess the token. An admin who has the
+tokens file may ask whether the node uses that file.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ SETTINGS_ENDPOINTS: Final = (
         method="GET",
         path="/v1/settings",
         role=Role.MONITOR,
-        summary="The settings in use, defaults included, and the names and roles of the clients. No secret and no hash.",
+        summary="The settings in use, defaults included, and the names and roles of the clients. Secrets and hashes are left out.",
         handle=settings,
         replies={200: schema.Settings},
     ),
@@ -45,7 +45,7 @@ SETTINGS_ENDPOINTS: Final = (
         method="GET",
         path="/v1/settings/compare",
         role=Role.ADMIN,
-        summary="The same, but 412 unless If-Match has the tag of the tokens file in use (docs/internals/formats.md).",
+        summary="The settings in use, or 412 unless If-Match has the tag of the tokens file in use (docs/internals/formats.md).",
         handle=compare_tokens,
         replies={200: schema.Settings},
         codes=("precondition_failed",),
@@ -55,7 +55,7 @@ SETTINGS_ENDPOINTS: Final = (
         method="GET",
         path="/v1/settings/may-write",
         role=Role.WRITE,
-        summary="The same, but only for a client that may write. A dry run asks so, as it sends no write.",
+        summary="The settings in use, only for a client that may write. A dry run uses this to check its role.",
         handle=settings,
         replies={200: schema.Settings},
     ),

@@ -42,7 +42,7 @@ async def status(call: Call) -> Reply:
     if since is not None:
         await context.wait_for_change(since, call.wait_s)
     elif "wait" in call.query:
-        raise malformed("wait without since", "give since=ETAG of the reply you have")
+        raise malformed("wait needs the parameter since", "add since=ETAG, with the ETag of your last reply")
     counts = await count_keys(context.node.store)
     etag = context.etag()
     headers = ((b"etag", b'"%s"' % etag.encode()),)
@@ -127,7 +127,7 @@ STATUS_ENDPOINTS: Final = (
         method="GET",
         path="/v1/cluster",
         role=Role.MONITOR,
-        summary="The status of every member, which this node asks over the raft addresses, and the state of the quorum.",
+        summary="The status of every member, which this node fetches over the raft addresses, and the state of the quorum.",
         handle=cluster,
         replies={200: schema.Cluster},
     ),
@@ -135,7 +135,7 @@ STATUS_ENDPOINTS: Final = (
         method="GET",
         path="/v1/events",
         role=Role.MONITOR,
-        summary="Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm; first the status.",
+        summary="Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm. The first event is the status.",
         handle=events,
         replies={200: "text/event-stream"},
     ),

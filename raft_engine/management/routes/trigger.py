@@ -118,7 +118,7 @@ TRIGGER_ENDPOINTS: Final = (
     action_endpoint(
         path="/v1/trigger/snapshot",
         role=Role.OPERATE,
-        summary="Build a snapshot that covers everything applied now.",
+        summary="Take a snapshot that covers everything applied now.",
         handle=snapshot,
         request=schema.Mutation,
         codes=("snapshot_deferred", *ANY_NODE),
@@ -134,7 +134,7 @@ TRIGGER_ENDPOINTS: Final = (
     action_endpoint(
         path="/v1/trigger/transfer-leader",
         role=Role.OPERATE,
-        summary="Transfer leadership to another voter; the leader continues if that one does not take over. Leader only.",
+        summary="Transfer leadership to another voter. If the target does not take over, the leader continues. Leader only.",
         handle=transfer_leader,
         request=schema.TransferLeaderRequest,
         codes=(
@@ -161,7 +161,7 @@ TRIGGER_ENDPOINTS: Final = (
     action_endpoint(
         path="/v1/init",
         role=Role.ADMIN,
-        summary="Form the cluster with its first members. With abort: discard a preparation that was never started.",
+        summary="Form the cluster with its initial members. With `abort`, discard a preparation that was never started.",
         handle=init,
         request=schema.InitRequest,
         codes=(
