@@ -242,7 +242,7 @@ def test_an_expired_intermediate_is_named_to_both_sides(authority, tmp_path):
     here, _ = explanations(authority, server=server, client=client)
     assert here.detail.startswith("the intermediate certificate CN=Issuing of node 1 expired on")
     here, _ = explanations(authority, client=client)
-    assert "when the intermediate certificate CN=Issuing ends" in here.detail
+    assert "when the intermediate certificate CN=Issuing expires" in here.detail
 
 
 FORMS = {

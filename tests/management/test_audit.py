@@ -108,7 +108,7 @@ async def test_a_client_with_too_low_a_role_is_named(node, client):
     await client.post("/v1/shutdown", json={}, headers={"authorization": f"Bearer {TOKENS[Role.WRITE]}"})
     await node.audit.close()
     [line] = node.audited
-    assert ("forbidden", "the role of token write is write, this request needs admin") == (line["code"], line["detail"])
+    assert ("forbidden", "the role of token write is write, but this request needs admin") == (line["code"], line["detail"])
 
 
 async def test_a_full_disk_hinders_no_change_and_is_an_alarm(node, client):
