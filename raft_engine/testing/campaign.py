@@ -17,9 +17,12 @@ from raft_engine.testing.sim.rejoin_tracking import COPIED, WAYS
 
 @dataclass(frozen=True)
 class Setting:
-    """What is the same for every seed.
-    `seconds`: virtual time with faults. `nodes`: None: chosen from the seed. `profile`: see
-    `fault_profile`.
+    """The settings that all seeds of a campaign share.
+
+    Attributes:
+        seconds: The virtual time with faults.
+        nodes: The size of the cluster, or None to choose it from the seed.
+        profile: The name of a fault profile (see `fault_profile`).
     """
 
     seconds: float
@@ -38,7 +41,7 @@ class Tally:
     rejoins: int = 0
     """Nodes that were wiped, lost or restored from a copy."""
     returns: Counter[str] = field(default_factory=Counter)
-    """How many of those were full members again, by the way in which they came back."""
+    """How many of those nodes became full members again, by the way in which they came back."""
     kinds: Counter[str] = field(default_factory=Counter)
     pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
     failed: list[int] = field(default_factory=list)
@@ -114,8 +117,8 @@ def report(total: Tally) -> str:
 
 
 def missing(total: Tally, hours: float) -> list[str]:
-    """Return what a campaign must cover and did not: each kind of fault, each pair, the virtual
-    hours.
+    """Return what a campaign had to cover but did not: kinds of faults, pairs of faults, and
+    virtual hours.
     """
     complaints = [f"no {kind} happened" for kind in KINDS if not total.kinds[kind]]
     complaints += [f"{one} and {other} did not occur together" for one, other in PAIRS if not total.pairs[one, other]]
@@ -132,4 +135,4 @@ def repeat(seeds: Iterable[int], setting: Setting, total: Tally) -> list[str]:
         again = {seed: digest for tally in pool.map(run, seeds) for seed, digest in tally.hashes.items()}
     differing = [seed for seed, digest in again.items() if digest != total.hashes[seed]]
     print(f"{len(again)} seeds run twice, in two processes: {len(differing)} differ")  # noqa: T201
-    return [f"seed {seed} gave another run the second time" for seed in differing]
+    return [f"seed {seed} gave a different run the second time" for seed in differing]

@@ -57,12 +57,14 @@ _ERRORS: Final = (errno.EIO, errno.ENOSPC)
 
 @dataclass(frozen=True)
 class Effort:
-    """How many of the possible cases are checked: 1 is all, n is one in n.
-    `recoveries_every`: which starts after a power loss are interrupted. `cuts_every`: which ways to
-    interrupt one are tried.
+    """The share of the possible cases that is checked. For each attribute, 1 means all cases, and n
+    means one in n.
 
-    `kills_then_calls_every`: after which kills the store is used until the power fails.
-    `losses_every`: which of those power losses are tried.
+    Attributes:
+        recoveries_every: The starts after a power loss that are interrupted.
+        cuts_every: The ways to interrupt such a start that are tried.
+        kills_then_calls_every: The kills after which the store is used until the power fails.
+        losses_every: The power losses that are tried after such a kill.
     """
 
     recoveries_every: int = 1
@@ -84,12 +86,12 @@ QUICK: Final = Effort(
     losses_every=2,
     bytes_every=41,
 )
-"""For tests: every crash point, and a part of what can go wrong in the recovery from it."""
+"""The effort for tests: every crash point, and a sample of the faults during recovery."""
 
 
 class CrashPointFailure(AssertionError):
-    """The store is wrong after a crash point. The message names the script and the point, with
-    expected and found state.
+    """The store is wrong after a crash point. The message names the script, the crash point, and
+    the expected and actual state.
     """
 
 
@@ -159,7 +161,7 @@ class _Exploration(Generic[S, V]):
                     self._judge(loss, legal, "power lost", where)
 
     def kills(self) -> None:
-        """The process ends at every moment at which the kernel holds data that the disk lacks."""
+        """Kill the process at every moment at which the kernel holds data that the disk lacks."""
         disk = self._recording.start.copy()
         for done, step in enumerate(self._recording.journal, 1):
             disk.repeat(step)
@@ -174,7 +176,7 @@ class _Exploration(Generic[S, V]):
             self._cut_recoveries(state, legal, where, "killed")
 
     def failed_calls(self) -> None:
-        """Each call fails once, in every extent. Then the process ends or the power fails."""
+        """Fail each disk call once, to each extent. Then kill the process or cut the power."""
         names: dict[int, str] = {}
         for extent in Extent:
             for fatal in count(1):
@@ -307,10 +309,11 @@ class _Exploration(Generic[S, V]):
         self._count("went on")
 
     def _fail_going_on(self, state: SimDisk, legal: list[V], where: str) -> None:
-        """Use the store after a kill until the power fails, which loses what the killed process had
-        not synced.
+        """Use the store after a kill, until a power failure loses what the killed process had not
+        synced.
+
         A start may have read data that only the kernel's memory holds. The store must not overwrite
-        the one durable copy with it.
+        the only durable copy with that data.
         """
         state.kill()
         store = self._start(state, legal, where)
@@ -356,8 +359,8 @@ class _Exploration(Generic[S, V]):
         self._look(_all_lost(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost")
 
     def _cut_recoveries(self, state: SimDisk, legal: list[V], where: str, kind: str) -> None:
-        """Interrupt the start at each of its moments. Once it has shown something, a later start
-        must show the same.
+        """Interrupt the start at each of its steps. Once a start has shown some state, a later
+        start must show the same state.
         """
         replica = state.copy()
         state.kill()
@@ -414,7 +417,9 @@ class _Exploration(Generic[S, V]):
             raise self._failure(where, [expected], found)
 
     def _look(self, loss: Loss, legal: list[V], where: str) -> None:
-        """Check what the store shows after a power loss. Start it, unless that is known."""
+        """Check what the store shows after a power loss. The store is started only if the result is
+        not cached.
+        """
         found = self._starts.shown(loss)
         if found is not None:
             self._compare(found, legal, where)
@@ -433,7 +438,7 @@ class _Exploration(Generic[S, V]):
         return self._open(SimFiles(state, dice=_dice("again")), legal, where)[0]
 
     def _open(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
-        """Start the store. Return it with what it shows, which must be one of `legal`."""
+        """Start the store. Return the store and its content, which must be one of `legal`."""
         try:
             store = self._subject.open(files)
             found = self._subject.look(store)

@@ -23,10 +23,12 @@ first time."""
 @dataclass(frozen=True)
 class Call(Generic[S, V]):
     """One step of a script.
-    `do` makes the call and returns the store for the next call.
-    `stages` takes what the store held before, and returns what it may hold if the call is
-    interrupted, in order. The last one is what it holds when the call has returned.
-    `is_promise`: once the call has returned, nothing that was done so far may be lost.
+
+    Attributes:
+        do: Makes the call, and returns the store for the next call.
+        stages: Takes the store's previous content, and returns in order what the store may hold if
+            the call is interrupted. The last stage is the content after the call has returned.
+        is_promise: Whether everything done so far must be durable once the call has returned.
     """
 
     name: str
@@ -45,20 +47,25 @@ class Script(Generic[S, V]):
     calls: Sequence[Call[S, V]]
     prepare: Callable[[Files], None] | None = None
     before: V | None = None
-    """What a store holds after `prepare`. None: what it holds on an empty directory."""
+    """What the store holds after `prepare`. None means the content of a store in an empty directory."""
 
 
 @dataclass(frozen=True)
 class Subject(Generic[S, V]):
-    """A kind of store, and how to read one.
-    `open` starts it, as after a crash. What it shows from then on must be durable.
-    `look` returns everything it holds. `agrees` compares a found state with an expected one.
-    `after_start` returns what a store holds after another start.
-    `is_checked`: the store must notice an altered byte in the file with this path.
-    `go_on` returns further calls for a store with this content. After the last one, everything must
-    be durable.
-    `refuses_after_failure`: after a failed call the store must refuse changes, so one of these
-    calls must raise.
+    """A kind of store, and how to read it.
+
+    Attributes:
+        open: Starts the store, as after a crash. Whatever the store shows from then on must be
+            durable.
+        look: Returns everything that the store holds.
+        agrees: Compares a found state with an expected state.
+        after_start: Returns what a store holds after another start.
+        is_checked: Returns whether the store must notice an altered byte in the file with this
+            path.
+        go_on: Returns further calls for a store with this content. After the last call, everything
+            must be durable.
+        refuses_after_failure: Calls of which one must raise after a failed call, because the store
+            must then refuse changes.
     """
 
     open: Callable[[Files], S]
@@ -74,8 +81,8 @@ class Subject(Generic[S, V]):
 
 @dataclass
 class Recording(Generic[V]):
-    """What a script did without a crash. `ends[i]`: the length of the journal when call `i` had
-    returned; 0 is the opening.
+    """What a script did without a crash. `ends[i]` is the length of the journal when call `i` had
+    returned, and call 0 is the opening.
     """
 
     start: SimDisk

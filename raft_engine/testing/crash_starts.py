@@ -1,10 +1,9 @@
-"""Remembers what a store showed after a power loss, so that the same start is not made twice.
+"""Caches what a store showed after a power loss, so that `crash_points` does not repeat the same
+start.
 
-A store learns about its disk only through `Files`. Two disks are therefore the same to it if they
-have the same names and differ only in files that it does not read: a torn temporary file that it
-removes, for example.
-
-`crash_points` uses it.
+A store learns about its disk only through `Files`. So two disks look the same to the store if they
+have the same names, and differ only in files that the store does not read. An example is a torn
+temporary file that the store removes.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from raft_engine.testing.sim.disk import Loss, SimDisk, SimFiles
 
 
 class WatchedFiles(SimFiles):
-    """Notes the files whose bytes or size a process reads, and those whose creation it asks for."""
+    """Records the files whose bytes or size a process reads, and the files that it asks to create."""
 
     def __init__(self, disk: SimDisk, dice: random.Random) -> None:
         super().__init__(disk, dice=dice)
@@ -57,7 +56,7 @@ class Starts(Generic[V]):
         self._views: dict[V, V] = {}
 
     def shown(self, loss: Loss) -> V | None:
-        """Return what the store shows after `loss`. None: it has not met such a disk."""
+        """Return what the store shows after `loss`, or None if no such disk is cached."""
         for questions, views in self._by_layout.get(loss.layout, {}).items():
             found = views.get(questions.answers(loss))
             if found is not None:

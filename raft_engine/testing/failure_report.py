@@ -41,8 +41,8 @@ ROOT: Final = Path(__file__).parents[2]
 
 @dataclass(frozen=True)
 class FailureReport:
-    """A failure with its explanation. `str(report)` is the text. `command`: repeats this exact run,
-    if known.
+    """A failure with its explanation. `str(report)` is the text, and `command` repeats this exact
+    run if it is known.
     """
 
     schedule: Schedule
@@ -76,7 +76,11 @@ class FailureReport:
         small, failure = self.minimised, self.minimised.failure
         head = f"schedule        {_size(failure, small.schedule)}"
         if small.trials:
-            proof = "each of them is needed" if small.is_minimal else "time was up before each had been left out alone"
+            proof = (
+                "each of them is needed"
+                if small.is_minimal
+                else "the search timed out before it had tried leaving out each fault"
+            )
             head += f" (at first {_size(self.first, self.schedule)})"
             tried = f"                {small.trials} shorter ones tried in {small.took_s:.0f} s"
             lines = [head, f"{tried}: {proof}" if failure.serials else tried]
@@ -128,7 +132,7 @@ def explain(
         recorder.watch(node, event, commands, now)
 
     again = failure_of(run, small.schedule, watch)
-    assert again is not None, f"{small.schedule} failed once only: the same seed is not the same run"
+    assert again is not None, f"{small.schedule} failed only once, so the same seed does not give the same run"
     picture = chart(recorder, nodes, small.failure.happened, WIDTH) if nodes else "no node was recorded"
     typed = command(small.schedule, small.failure) if command is not None else ""
     return FailureReport(schedule, failure, small, picture, code_version(), typed)

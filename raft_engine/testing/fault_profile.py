@@ -1,7 +1,8 @@
 """The fault profile of a seed: the size and settings of its cluster, and the rates of its faults.
-Each seed has its own fault profile, so a campaign covers combinations that fixed settings would
-not: a fault that always happens hides bugs that appear only without it.
-Source: "Swarm testing" (Groce et al., ISSTA 2012).
+
+Each seed has its own profile, so a campaign covers combinations that fixed settings would miss. A
+fault that always happens hides the bugs that appear only without that fault. Source: "Swarm
+testing" (Groce et al., ISSTA 2012).
 """
 
 from __future__ import annotations
@@ -65,7 +66,9 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 """What operators do to directories and machines."""
 
 _RESETS = (0.0, 0.3, 1.5)
-"""How often connections end. Chosen separately, for all but focused fault profile."""
+"""How often connections are reset. The rate is chosen separately, for every profile except the
+focused ones.
+"""
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
     "contests_per_s",
@@ -79,16 +82,18 @@ _TARGETED = [
     "partitions_per_s",
     "triggers_per_s",
 ]
-"""Each of them tests one guarantee."""
+"""Each focused profile tests one guarantee."""
 _TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
-"""Shortest and longest election timeout, and heartbeat interval. The last are etcd's defaults,
-doubled as etcd spreads them."""
+"""The shortest and longest election timeout, and the heartbeat interval. The last set is etcd's
+default, whose longest timeout is twice the shortest.
+"""
 
 
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return the fault profile of `seed`. `nodes` fixes the size of the cluster.
-    Some seeds have most kinds of faults at once, and some have a few. Some have a single kind,
-    often, and no others, because other faults can hide its effects.
+
+    Some seeds have most kinds of faults at once, and some have a few. Others have a single kind at
+    a high rate, because other faults can hide its effects.
     """
     chance = random.Random(f"weather {seed}")  # noqa: S311 (a simulation must be repeatable)
     choose = chance.choice
@@ -132,7 +137,7 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 
 
 def _log_bounds_of(seed: int) -> tuple[int, int]:
-    """Return the bytes of log after which a snapshot is built, and the bytes that are kept. In some
+    """Return the bytes of log after which a snapshot is taken, and the bytes that are kept. In some
     runs, both are small enough to matter.
     """
     chance = random.Random(f"log bounds {seed}")  # noqa: S311 (a simulation must be repeatable)
@@ -140,8 +145,8 @@ def _log_bounds_of(seed: int) -> tuple[int, int]:
 
 
 def _linger_of(seed: int) -> int:
-    """Return `replication_linger_ms`. Simulated clients are slow, so only a long one joins many
-    ranges.
+    """Return `replication_linger_ms`. Simulated clients are slow, so only a long linger combines
+    many requests.
     """
     return random.Random(f"linger {seed}").choice([0, 5, 40])  # noqa: S311 (as above)
 
@@ -192,8 +197,8 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 
 
 def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
-    """Return a fault profile in which all or most nodes have their state on disk, save points often,
-    and send their files, while the power fails.
+    """Return a fault profile with power failures, in which all or most nodes keep their state on
+    disk, take checkpoint snapshots often, and send their files.
     """
     profile = (rejoin_profile_of if seed % 3 == 0 else profile_of)(seed, nodes)
     chance = random.Random(f"points weather {seed}")  # noqa: S311 (a simulation must be repeatable)
@@ -204,8 +209,8 @@ def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 
 
 def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
-    """Return any fault profile, and for some seeds one with many rejoins, copies or points, which
-    are rare otherwise.
+    """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, copies or
+    checkpoints, which are rare otherwise.
     """
     chosen = {0: rejoin_profile_of, 5: copies_profile_of, 7: points_profile_of, 8: points_profile_of}.get(
         seed % 10, profile_of
@@ -236,7 +241,7 @@ def simulate(
     """Run `seconds` of virtual time with the fault profile of `seed`. Return the simulation.
 
     Args:
-        profile: a key of `FAULT_PROFILES`.
+        profile: A key of `FAULT_PROFILES`.
 
     Raises:
         SimulationFailed: A guarantee is broken; the message has the seed and the last steps.

@@ -1,7 +1,8 @@
 """The scripts of calls with which `crash_points` tests a `LogStorage`.
-A log may lose what was not synced, but only from the end. After a crash it holds what some prefix
-of the calls would have left, hard state included. The last append may be there in part.
-See the durability contract of `storage/interface`.
+
+A log may lose what was not synced, but only from the end. After a crash, the log and its hard state
+are what some prefix of the calls would have left. The last append may have survived in part. See
+the durability contract in `storage/interface`.
 """
 
 from __future__ import annotations

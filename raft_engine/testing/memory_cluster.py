@@ -1,7 +1,7 @@
 """Members of a replicated class that share one log in memory, without an engine.
 
-Calls take the way that they take in a real cluster: they are encoded, admitted by one member,
-applied by all, and their results are decoded.
+Calls take the same path as in a real cluster. They are encoded, admitted by one member and applied
+by all members, and their results are decoded.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ WATCH_S: Final = 0.005
 
 Machine = TypeVar("Machine", bound=Replicated)
 Snapshot = tuple[int, list[bytes]]
-"""The number of entries that it covers, and its chunks."""
+"""A snapshot: the number of entries that it covers, and its chunks."""
 
 
 class Clock:
-    """The time of a class in memory. It stands still until a test moves it.
+    """The clock of a class in memory. It stands still until a test moves it.
 
     Args:
-        now_ms: The first time, in milliseconds since 1970; by default the beginning of 2030.
+        now_ms: The initial time, in milliseconds since 1970. The default is the beginning of 2030.
 
     Attributes:
-        now_ms: What the next command sees as `self.now_ms`. It may be assigned a later time.
+        now_ms: What the next command sees as `self.now_ms`. You may assign a later time.
 
     Raises:
         TypeError: `now_ms` is not an `int`.
@@ -161,7 +161,9 @@ class MemoryClient:
         return self.style.run(run())
 
     def _finish(self, request: Request, outcome: Any) -> Any:
-        """Return a result as a member gets it if the object is one, else as a client does."""
+        """Return a result in the form that a member gets, or in the form that a client gets if this
+        object is a client.
+        """
         if self._machine is not self._cluster.nodes[self._node]:
             return request.finish(reply_to_command(outcome))
         return request.finish(outcome, is_own=True) if isinstance(outcome, Reply | Failure) else outcome

@@ -1,8 +1,8 @@
 """Finds the shortest schedule of faults that still breaks the same guarantee.
 
-First, the run is shortened to the moment of the failure. Then faults are left out: all of them, all
-of one kind, halves, quarters, and so on, down to single ones. A shorter schedule is kept if it
-fails in the same way (delta debugging). Then the run is shortened again.
+First, the run is shortened to the moment of the failure. Then faults are left out: all faults, all
+faults of one kind, halves, quarters, and so on down to single faults. A shorter schedule is kept if
+it fails in the same way (delta debugging). Then the run is shortened again.
 
 Each trial is a complete run, so the result is known to fail. The time is limited, and the report
 says how many schedules were tried.
@@ -48,14 +48,21 @@ class Runner(Protocol):
     """Runs a schedule, with the fault profile, state machine and settings that belong to it."""
 
     def __call__(self, schedule: Schedule, watch: Watch | None, /) -> object:
-        """Run the schedule. May raise SimulationFailed."""
+        """Run the schedule.
+
+        Raises:
+            SimulationFailed: A guarantee is broken.
+        """
 
 
 @dataclass(frozen=True)
 class Minimised:
     """The shortest schedule found, how it fails, and how thorough the search was.
-    `trials`: the number of runs. `is_minimal`: the run passes without any single one of the
-    remaining faults. `took_s`: real time.
+
+    Attributes:
+        trials: The number of runs.
+        is_minimal: Whether leaving out any one of the remaining faults makes the run pass.
+        took_s: The real time that the search took.
     """
 
     schedule: Schedule
@@ -80,8 +87,8 @@ def minimise(
     """Return the shortest schedule found in `budget_s` seconds of real time.
 
     Args:
-        failure: how `schedule` fails; shorter ones must break the same guarantee.
-        clock: returns seconds.
+        failure: How `schedule` fails; shorter ones must break the same guarantee.
+        clock: Returns seconds.
     """
     began = clock()
     search = _Search(run, schedule, failure, began + budget_s, clock)

@@ -29,15 +29,15 @@ Make = Callable[[], Replicated]
 def in_memory(make: Callable[[], Machine], clock: Clock | None = None) -> Machine:
     """Return an object of a class whose calls are carried out at once, for unit tests.
 
-    Its calls block, or are awaited if the class is derived from `Awaited`. Arguments and results are
-    encoded as in a cluster, and a test may read its attributes.
+    The object's calls block, or are awaited if the class is derived from `Awaited`. Arguments and
+    results are encoded as in a cluster, and a test may read the object's attributes.
 
     Args:
-        make: The class, or a function that returns a new object of it.
-        clock: Gives `now_ms`, and the time of locks, claims and delays.
+        make: The class, or a function that returns a new object of the class.
+        clock: The source of `now_ms`, and of the time for locks, claims and delays.
 
     Raises:
-        TypeError: The class is refused.
+        TypeError: The class cannot be replicated.
     """
     machine = made_by(make)
     machine.raft_connect(MemoryClient(MemoryCluster({1: lambda: machine}, clock), 1, machine))
@@ -93,8 +93,9 @@ def check_upgrade(
 
     Three nodes are upgraded one after the other, rolled back, and upgraded again, with random calls
     between the steps. Some nodes restart from a snapshot, and others replay the log. Until the
-    rollback is complete, only clients of the old version call. Afterwards both versions do, and one
-    node is rolled back once more; it may refuse to start then, but must not lose data.
+    rollback is complete, only clients of the old version make calls. Afterwards clients of both
+    versions make calls, and one node is rolled back once more. That node may refuse to start, but
+    must not lose data.
 
     Args:
         old: The class that runs, or a function that returns a new object of it.
@@ -139,7 +140,9 @@ class _Run:
         self._examples = examples or {}
 
     def work(self, clients: list[Replicated], calls: int) -> None:
-        """Let each call come from any of `clients`. Only the first one must never be refused."""
+        """Make random calls from any of `clients`. Calls of the first client must never be refused,
+        and the others may be.
+        """
         for _ in range(calls):
             client = self.chance.choice(clients)
             self.call(client, self.chance.choice([*self.cluster.nodes]), may_wait=client is not clients[0])
@@ -169,7 +172,7 @@ class _Run:
                 raise self._failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
     def _request(self, client: Replicated) -> Request | None:
-        """Draw a call. None: the caller's own code has refused it."""
+        """Draw a call. Return None if the caller's own code refuses the arguments."""
         methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
         methods = sorted([method for method in methods if not method.is_built_in] or methods, key=lambda method: method.name)
         if not methods:

@@ -36,7 +36,7 @@ READ_WAIT_MS: Final = 1000.0
 
 
 class Workload(Protocol):
-    """The interface through which a `Simulation` runs a state machine of your own."""
+    """The interface through which a `Simulation` runs a custom state machine."""
 
     def new_machine(self) -> StateMachine:
         """Return an empty state machine for a starting process, to be filled from snapshot and log."""
@@ -54,7 +54,9 @@ class Workload(Protocol):
 
 
 class WorkloadUsers:
-    """Clients of a workload. They know the places of their writes in the log, not their meaning."""
+    """The clients of a workload. They know the positions of their writes in the log, but not what
+    the writes mean.
+    """
 
     def __init__(self, simulation: SimCluster, workload: Workload) -> None:
         self.acknowledged: dict[int, LogId] = {}

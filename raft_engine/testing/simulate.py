@@ -96,9 +96,9 @@ def _parser() -> argparse.ArgumentParser:
     one.add_argument("--seed", type=int, default=None, metavar="N", help="run this seed alone")
     one.add_argument("--without", type=parse_numbers, default=None, metavar="A,B..C", help="serials of faults to leave out")
     one.add_argument(
-        "--only", type=parse_numbers, default=None, metavar="A,B..C", help="serials of the only faults; none: no fault"
+        "--only", type=parse_numbers, default=None, metavar="A,B..C", help="keep only the faults with these serials"
     )
-    one.add_argument("--no-heal", action="store_true", help="end when the faults end")
+    one.add_argument("--no-heal", action="store_true", help="stop with the faults, without repairing the cluster")
     return parser
 
 
@@ -171,7 +171,7 @@ def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
         if tally.failure:
             print(f"FAILED {tally.failure}", file=sys.stderr, flush=True)  # noqa: T201
             text = _explained(Schedule(tally.failed[0], options.seconds), options, BUDGET_S)
-            print(text or "it did not fail a second time: the same seed is not the same run", file=sys.stderr)  # noqa: T201
+            print(text or "the seed failed only once, so it does not give the same run twice", file=sys.stderr)  # noqa: T201
             if not options.keep_going:
                 break
         if options.rejoins and total.returns.total() >= options.rejoins and all(total.returns[way] for way in WAYS):

@@ -41,7 +41,7 @@ __all__ = ["CALM", "MEMBERSHIP", "Faults", "Simulation"]
 
 HEAL_MS: Final = 10_000.0
 HEALS_MAX: Final = 6
-"""A node that was being restored when the faults ended needs several of these periods."""
+"""A node that was being restored when the faults stopped needs several healing periods."""
 CATCH_UP_S_MAX: Final = 60
 """A follower is slow with one entry in each request and one request at a time. That is not a
 failure."""
@@ -98,7 +98,7 @@ class Simulation(SimCluster):
     @property
     def history(self) -> list[ClientOperation]:
         """The operations of the clients, with their answers."""
-        assert isinstance(self.clients, Clients), "the history of a workload of your own is your own"
+        assert isinstance(self.clients, Clients), "a custom workload has no history"
         return self.clients.history
 
     @property

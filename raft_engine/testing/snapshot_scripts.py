@@ -1,7 +1,8 @@
 """The scripts of calls with which `crash_points` tests a `SnapshotStorage`.
-After a crash there must be a complete snapshot: the previous one, or the one that was being built
-or adopted. A snapshot that was built or adopted is never lost, and no partial files remain.
-See the contract of `storage/interface`.
+
+After a crash there must be a complete snapshot: either the previous snapshot, or the one that was
+being written or adopted. A snapshot that was finished or adopted is never lost, and no partial
+files remain. See the contract in `storage/interface`.
 """
 
 from __future__ import annotations

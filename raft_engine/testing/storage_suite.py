@@ -85,12 +85,13 @@ def run_suite(
     make_snapshots: Callable[[], OpenSnapshots] | None = None,
     machine: MachineMaker | None = None,
 ) -> int:
-    """Check that stores or a state machine keep their contracts, with a fresh one for each case.
+    """Check that stores or a state machine keep their contracts. Each case gets a fresh store or
+    machine.
 
     Args:
         make_log: A function that creates a place for a `LogStorage`, and returns a function that
-            opens the log there. Some cases open it again and expect the same data.
-        make_snapshots: The same for a `SnapshotStorage`.
+            opens the log there. Some cases open the log again and expect the same data.
+        make_snapshots: Like `make_log`, for a `SnapshotStorage`.
         machine: The state machine. With all three arguments, the start of a node is checked too.
 
     Returns:

@@ -88,7 +88,7 @@ def test_rewriting_records_what_happens(tmp_path: Path):
         ("nodes 2\n----\nok\n\ndeliver Vot\n----\n", "'Vot' is no kind of message; did you mean 'Vote'?"),
         ("nodes 1 stopped\n----\nok\n\npropose 1 a\n----\n", "node 1 does not run"),
         ("nodes 1\n----\nok\n\ndisk slw 1\n----\n", "did you mean 'slow'?"),
-        ("nodes 1\n----\nok\n\njump -5 1\n----\n", "never set back"),
+        ("nodes 1\n----\nok\n\njump -5 1\n----\n", "never goes back"),
         ("nodes 1\n----\nok\n\nforget 1\n----\n", "node 1 follows no leader"),
         ("nodes\n----\n", "usage: nodes N"),
         ("nodes 1\n----\nok\n\nnodes 2\n----\n", "line 5: 'nodes 2': there are nodes already"),

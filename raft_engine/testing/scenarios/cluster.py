@@ -76,7 +76,7 @@ from raft_engine.types.outcomes import (
 from raft_engine.types.snapshot import SnapshotMeta
 
 ROUNDS_MAX = 1000
-"""Messages that have not stopped after this many rounds never will."""
+"""If messages are still in flight after this many rounds, they will never stop."""
 SNAPSHOT_BYTES = 100
 """The size of every snapshot. With `snapshot_max_chunk_size_bytes=40`, it is sent in three
 chunks."""
@@ -156,8 +156,8 @@ class Cluster:
         return PeerId(NodeId(number), Incarnation(f"{self._incarnations:06x}".ljust(32, "0")))
 
     def start(self, actor: Actor) -> None:
-        """Start a node with the data on its disk. Node 1 has the shortest election timeout, node 4
-        and higher ones the longest.
+        """Start a node with the data on its disk. Node 1 has the shortest election timeout, and
+        nodes from 4 on have the longest.
         """
         actor.view = actor.durable.copy()
         actor.machine = actor.snapshot[1].copy() if actor.snapshot is not None else Machine()

@@ -183,7 +183,7 @@ def sleep(cluster: Cluster, words: Words) -> None:
 def jump(cluster: Cluster, words: Words) -> None:
     """jump MS N …: move the clocks of these nodes forward; they notice at their next event."""
     if float(words[0]) < 0 or not words[1:]:
-        raise ScenarioError("the core goes by a clock that is never set back; name the nodes whose clocks jump ahead")
+        raise ScenarioError("the core's clock never goes back; name the nodes whose clocks jump ahead")
     for actor in _actors(cluster, words[1:]):
         actor.ahead += float(words[0])
 

@@ -37,7 +37,7 @@ class Safety:
         newest = max(self._leaders, default=0)
         first = self._leaders.setdefault(term, me)
         assert first == me, f"two leaders in term {term}: nodes {first.node_id} and {me.node_id}"
-        # a late leader of an old term need not hold entries of later terms
+        # A late leader of an old term need not hold the entries of later terms.
         if term > newest and self._committed:
             last = self._committed[-1]
             held = state.log.has(last) or last.index <= state.log.purged.index

@@ -1,7 +1,8 @@
-"""Simulated clients. They write and read a few keys, and record the answers.
-The history is what a checker of linearizability needs: when an operation was called, when it was
+"""Simulated clients, which write and read a few keys and record the answers.
+
+The history is what a linearizability checker needs: when each operation was called, when it was
 answered, and with what result. An operation without an answer may have taken effect at any time, or
-never. A refused operation had no effect and is removed from the history.
+never. A refused operation had no effect, and is removed from the history.
 
 A client sometimes sends a write with an unknown outcome again, with the same idempotency key, until
 the outcome is known.
@@ -42,15 +43,16 @@ _TRIES_MAX: Final = 4
 
 @dataclass(slots=True)
 class ClientOperation:
-    """One call.
-    `kind`: put, get, delete or cas. `mode` of a read: index, lease or stale. `expected`: the value
-    that a cas compares with; None: no such key.
+    """One call of a client.
 
-    `result`: for a get, the value or None; for a cas, whether it wrote; otherwise True.
-    `returned_at` None: no answer.
-
-    `index`: the revision of a write, or the applied index of a read. `start_number`: the number of
-    the start of the node that served a read.
+    Attributes:
+        kind: `put`, `get`, `delete` or `cas`.
+        mode: For a read, `index`, `lease` or `stale`.
+        expected: The value that a cas compares with. None means that the key must not exist.
+        result: For a get, the value or None. For a cas, whether it wrote. Otherwise True.
+        returned_at: When the answer came, or None if there was no answer.
+        index: The revision of a write, or the applied index of a read.
+        start_number: Which start of its node served a read.
     """
 
     client: int
@@ -71,7 +73,7 @@ class Users(Protocol):
     """All clients of the cluster."""
 
     acknowledged: dict[int, LogId]
-    """Number of the write -> its place in the log."""
+    """The position in the log of each acknowledged write, by the write's number."""
     reads: int
 
     def write(self, node: SimNode | None = None) -> None:
@@ -84,7 +86,7 @@ class Users(Protocol):
         """Check all answers together.
 
         Raises:
-            AssertionError: They contradict each other.
+            AssertionError: The answers contradict each other.
         """
 
 
@@ -94,7 +96,7 @@ class Clients:
     def __init__(self, simulation: SimCluster) -> None:
         self.history: list[ClientOperation] = []
         self.acknowledged: dict[int, LogId] = {}
-        """Acknowledged writes: number -> place in the log."""
+        """The position in the log of each acknowledged write, by the write's number."""
         self.acknowledged_index = 0
         self.reads = 0
         self._simulation = simulation
@@ -131,9 +133,7 @@ class Clients:
         self._submit(operation, number, data, node, 0 if identity is not None else _TRIES_MAX)
 
     def _submit(self, operation: ClientOperation, number: int, data: bytes, node: SimNode, tried: int) -> None:
-        """Send a write. `tried`: how often it was sent before. At `_TRIES_MAX` it must not be sent
-        again.
-        """
+        """Send a write that was already sent `tried` times. At `_TRIES_MAX`, the write is not retried."""
         is_first = tried in {0, _TRIES_MAX}
         if node.engine is None:
             if is_first:
@@ -164,7 +164,8 @@ class Clients:
         self.acknowledged[number] = outcome.log_id
         self.acknowledged_index = max(self.acknowledged_index, outcome.log_id.index)
         if isinstance(result, ConditionFailed) and result.duplicate:
-            # it failed where it was first in the log, and the answer does not say where that was
+            # The cas failed at its first position in the log, and the answer does not name that
+            # position.
             operation.index = 0
         if operation.kind == "cas":
             operation.result = isinstance(result, Applied)
@@ -223,13 +224,16 @@ class Clients:
     def check(self) -> None:
         """Check that the answers fit one register for each key, and that every read saw a state of
         the cluster.
+
         The log gives the order of the writes. All answers must fit this order in real time (strict
         serializability, over all keys at once).
 
-        Then a checker that does not know the log tests each key for linearizability. If it finds
-        too many orders to try, the order of the log has already been tested.
+        Then a checker that does not know the log tests each key for linearizability. That checker
+        may give up if there are too many orders to try, because the order of the log has already
+        been tested.
 
-        May raise AssertionError.
+        Raises:
+            AssertionError: The answers contradict each other or the log.
         """
         writes = [
             (index, key.decode(), None if value is None else value.decode())

@@ -87,8 +87,8 @@ class SimCluster(ABC):
         self._violation = self._violation or what
 
     def void_leases(self) -> None:
-        """Ignore lease reads for a while: a clock has jumped, and leases need clocks that run
-        alike.
+        """Ignore lease reads for a while, because a clock has jumped and leases need clocks that
+        run at the same rate.
         """
         self._leases_void_until = self.now + 3 * self.config.election_timeout_max_ms
 
@@ -134,9 +134,7 @@ class SimCluster(ABC):
         self._end(node, "stopped")
 
     def failed(self, node: SimNode, reason: str) -> None:
-        """Record that the engine ended by itself. An operator repairs the cause and starts it
-        again.
-        """
+        """Record that an engine has failed. An operator repairs the cause and restarts the node."""
         self.note("engine_failed", f"{node.me} {reason}")
         self._end(node, "failed")
         if not node.under_repair:
@@ -154,9 +152,7 @@ class SimCluster(ABC):
     # -- links -------------------------------------------------------------------------------------
 
     def _dial(self) -> None:
-        """Connect again and again, as transports do, to nodes that cannot be reached, and find out
-        which node answers.
-        """
+        """Keep redialing unreachable nodes, as transports do, and find out which node answers."""
         self.reconnect_all()
         self.at(float(self.config.reconnect_backoff_max_ms), self._dial)
 
@@ -180,8 +176,8 @@ class SimCluster(ABC):
                     break
 
     def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None:
-        """Return which node, and which start of it, answers at this node's address, and whether it
-        runs on an unconfirmed copy. Return None if none answers.
+        """Return the node and boot that answer at this node's address, and whether that node runs
+        on an unconfirmed copy. Return None if no node answers.
         """
         node = self.nodes[node_id]
         if node.handshakes is None or self.now < node.paused_until or not self.network.linked(asker.node_id, node_id):
@@ -191,7 +187,7 @@ class SimCluster(ABC):
         return node.me, node.handshakes.boots.mine, node.handshakes.boots.is_unconfirmed()
 
     def send(self, node: SimNode, target: PeerId, message: Message) -> None:
-        """Send a message to that incarnation of that node. Drop it if another one runs there."""
+        """Send a message to one incarnation of a node. Drop the message if another incarnation runs there."""
         other: Process = self.nodes[target.node_id]
         if node.handshakes is not None and isinstance(message, RESPONSES):
             other = node.handshakes.accepted_from.get(target, other)

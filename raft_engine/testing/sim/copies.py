@@ -40,9 +40,9 @@ from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
 from raft_engine.types.ids import NodeId
 
 NUMBERS_EACH: Final = 1_000_000
-"""File numbers of one copy. No other copy uses them."""
+"""The range of file numbers that each copy has to itself."""
 PATIENCE_MS: Final = 1500.0
-"""After this time, an operator repairs a copy that waits."""
+"""An operator repairs a copy that has waited for confirmation for this long."""
 CONFIRMED_MS_MAX: Final = 1500.0
 
 Action = Callable[[int, random.Random], None]
@@ -109,8 +109,10 @@ class Copies:
     def put_original_back(
         self, node: SimNode, image: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
     ) -> None:
-        """Put back the directory that was replaced by the copy `image`, if the node still runs on
-        the copy. If the copy has taken part, do it at the worst moment.
+        """Put back the directory that the copy `image` replaced, if the node still runs on the
+        copy.
+
+        If the copy has participated, choose the worst moment.
         """
         simulation, leader = self._simulation, self._simulation.leader()
         if node.disk is not image.disk or node.under_repair or node.broken or simulation.chaos.is_over:
@@ -291,7 +293,9 @@ class Copies:
         self._repair(away)
 
     def _repair(self, away: list[SimNode]) -> None:
-        """Repair those of which others are left that can confirm them."""
+        """Give each fenced node its previous directory back, or accept its copy if the node has
+        waited long without a leader.
+        """
         simulation = self._simulation
         for node in away:
             confirming = node.confirming
@@ -315,8 +319,8 @@ class Copies:
                 return
 
     def _accept(self, node: SimNode) -> None:
-        """Accept copies that were made when all nodes had stopped: an operator confirms that they
-        are the newest.
+        """Accept copies that were made while all nodes were stopped. An operator confirms that
+        these copies are the newest.
         """
         self._simulation.stop(node)
         node.open_process()
@@ -331,8 +335,8 @@ class Copies:
         self._simulation.boot(node)
 
     def fence_put_back(self, node: SimNode) -> None:
-        """Exclude a leader that was put back from memory and ended before it noticed. Its next
-        process cannot notice, so an operator must know.
+        """Exclude a leader that was restored from memory and died before it noticed. Its next
+        process cannot notice, so an operator has to fence the node.
         """
         node.open_process()
         try:
@@ -356,8 +360,8 @@ class Copies:
         return node.engine is None or not node.engine.state.membership.voters() - {node.me}
 
     def _knows_no_member(self, node: SimNode) -> bool:
-        """Return whether the leader excludes a node that cannot learn it: the copy is from before
-        its first entry.
+        """Return whether the leader excludes a node that cannot learn of its exclusion, because its
+        copy predates the node's first entry.
         """
         leader = self._simulation.leader()
         leading = leader.engine.state.leader if leader is not None and leader.engine is not None else None
@@ -377,7 +381,7 @@ class Copies:
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
 
     def _may_forget(self, node: SimNode, *, alone: bool) -> bool:
-        """Return whether the limits allow one more copy. `alone`: only if it is the only one."""
+        """Return whether the limits allow one more copy. With `alone`, there must be no other copy."""
         nodes = self._simulation.nodes
         states = [other.engine.state for other in nodes.values() if other.engine is not None]
         memberships = [stored.membership for state in states for stored in state.memberships]
@@ -409,9 +413,10 @@ def _recovers(node: SimNode) -> bool:
 
 class WorstMoment:
     """Makes the loss of a copy's entries as dangerous as possible.
+
     After the copy is made, a minority is cut off, so only the copied node and the leader hold new
-    writes. Then the leader dies: either when the copy is put in place, or when the others have
-    confirmed it and the minority has not received anything yet.
+    writes. Then the leader dies. That happens either when the copy is put in place, or when the
+    other voters have confirmed the copy and the minority has not received anything yet.
     """
 
     def __init__(

@@ -89,7 +89,7 @@ class Confirming:
         is answered.
 
         Args:
-            claims: the start of this node, if the answers of the round before were sufficient.
+            claims: The boot of this node, if the answers of the previous round were sufficient.
         """
         node = self._node
         if node.engine is None or not self.is_excluded or self.is_fenced:

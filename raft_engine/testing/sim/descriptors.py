@@ -1,9 +1,9 @@
-"""The file descriptors of one simulated process. The stores reserve some of them, with the same
-code as in a real node (`storage/spare_descriptors`).
+"""The file descriptors of one simulated process.
 
-The rest of the process, such as the service around an engine, may take all others for a while. Then
-no connection to another node can be made, and existing ones stay. The log and the snapshots must
-work on.
+The stores reserve some descriptors, with the same code as in a real node
+(`storage/spare_descriptors`). The rest of the process, such as the service around an engine, may
+take all other descriptors for a while. Existing connections then stay, but no new connection can be
+made. The log and the snapshots must keep working.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Descriptors:
         self.spares = SpareDescriptors(self)
         self._open: set[int] = set()
         self._taken: set[int] = set()
-        """Those of the rest of the process."""
+        """The descriptors that the rest of the process holds."""
 
     @property
     def are_used_up(self) -> bool:

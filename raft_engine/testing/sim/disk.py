@@ -186,7 +186,7 @@ class SimDisk:
         """Begin with an empty disk.
 
         Args:
-            capacity_bytes: writes beyond it fail with ENOSPC.
+            capacity_bytes: Writes beyond it fail with ENOSPC.
         """
         self.visible = Tree()
         self.durable = Tree()
@@ -226,7 +226,7 @@ class SimDisk:
         self._taken_from_pending(node)
 
     def sync_partly(self, node: int, part: int) -> None:
-        """Make the first changes durable: one `part`-th of what a sync would."""
+        """Make the first `1 / part` of the changes durable that a sync would make durable."""
         waiting = [change for change in self.pending if _is_about(change, node)]
         for change in waiting[: len(waiting) // part]:
             self.durable.apply(change)
@@ -346,11 +346,12 @@ class SimFiles(Files):
         """Open the disk for a process.
 
         Args:
-            before: called before each call.
-            dice: source of random numbers, so that a seed repeats them; None: really random.
-            wall_ms: the machine's time of day, since some new year; None: the real time, or with
-                `dice` a fixed time.
-            descriptors: those of the process; None: there is no limit.
+            before: Called before each call.
+            dice: The random number generator, so that a seed repeats the run. None uses real
+                randomness.
+            wall_ms: The machine's time of day, counted from some new year. None uses the real time,
+                or a fixed time if there is `dice`.
+            descriptors: The process's file descriptors. None means that there is no limit.
         """
         self.disk = disk
         self.before = before
@@ -562,7 +563,7 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
     No two states of one step are the same.
 
     Args:
-        start: the disk when the journal began; None: an empty one.
+        start: The disk when the journal began; None: an empty one.
     """
     disk = SimDisk() if start is None else start.copy()
     for done in range(len(journal) + 1):
@@ -573,11 +574,13 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """What a power failure leaves, without the cost of making that disk. Valid until `source`
-    changes.
+    """What a power failure leaves, without the cost of building that disk. It is valid until
+    `source` changes.
 
-    `layout`: a hash of the reachable paths. `nodes`, `contents`: what each path leads to.
-    `key`: a hash of paths and contents.
+    Attributes:
+        layout: A hash of the reachable paths.
+        nodes, contents: What each path leads to.
+        key: A hash of the paths and contents.
     """
 
     what: str
@@ -605,7 +608,7 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
     """Yield what a power failure may leave now. No two states are the same.
 
     Args:
-        is_due: whether the loss with this number, from 0, is used; the first two lose nothing and
+        is_due: Whether the loss with this number, from 0, is used; the first two lose nothing and
             everything.
     """
     durable = disk.durable.freeze()

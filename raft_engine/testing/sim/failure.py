@@ -1,4 +1,5 @@
-"""Describes the failure of a simulated run: the guarantee that was broken.
+"""Describes the failure of a simulated run by the guarantee that was broken.
+
 Every check begins its message with the name of the guarantee that it tests ("log matching: …"). So
 two failures can be compared: a shorter run shows the same bug if it breaks the same guarantee.
 """
@@ -19,7 +20,7 @@ PROMISES: Final = {
     "commit on quorum": "a committed entry is on the disks of a quorum",
     "committed is for ever": "no committed entry is changed, removed or replaced",
     "state machine safety": "all nodes apply the same entries, in order, with the same results",
-    "durability": "after a crash, everything exists that a sync had made durable, the vote too",
+    "durability": "everything that a sync had made durable, including the vote, survives a crash",
     "nothing goes back": "term, commit, applied, purged and snapshot index never go back while a process runs",
     "one configuration at a time": "each configuration follows from the previous one, and only one change is in progress",
     "lease exclusivity": "no node may serve lease reads once a later leader has committed an entry",
@@ -35,12 +36,16 @@ ANSWERS: Final = "while all answers to clients were checked together"
 
 class SimulationFailed(AssertionError):
     """A run has broken a guarantee.
-    `promise`: a key of `PROMISES`, or the place in the code that noticed the failure. `meaning`:
-    the same as a sentence. `what`: the message. `at_ms`: virtual time. `phase`: the phase of the
-    run.
 
-    `happened`: every fault so far. `serials`: those of all faults that were due and not left out.
-    `left_out`: those of the faults that were left out.
+    Attributes:
+        promise: A key of `PROMISES`, or the place in the code that noticed the failure.
+        meaning: The guarantee as a sentence.
+        what: The message of the failed check.
+        at_ms: The virtual time of the failure.
+        phase: The phase of the run.
+        happened: Every fault so far.
+        serials: The serials of all faults that were due and not left out.
+        left_out: The serials of the faults that were left out.
     """
 
     def __init__(

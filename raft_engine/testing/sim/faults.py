@@ -1,8 +1,8 @@
-"""The kinds of faults, their rates, and a record of those that occurred. Every fault has a serial
-number.
-Each kind of fault and each link has its own random stream, derived from the seed. Each occurrence
-of a scheduled fault has its own random numbers. So leaving one occurrence out (`without`) changes
-only its consequences, and all other serials stay the same.
+"""The kinds of faults, their rates, and a record of the faults that occurred.
+
+Every fault has a serial number. Each kind of fault and each link has its own random stream, derived
+from the seed, and each occurrence of a scheduled fault has its own random numbers. So leaving one
+occurrence out (`without`) changes only its consequences, and all other serials stay the same.
 Source: TigerBeetle VOPR; "Swarm testing" (Groce et al., ISSTA 2012); delta debugging (Zeller 2002)
 is why serials are stable.
 """
@@ -45,12 +45,12 @@ KINDS: Final = (
     "rollback",
     "reset",
 )
-"""Counted alone and in pairs."""
+"""These kinds are counted alone and in pairs."""
 PAIRS: Final = tuple(combinations(sorted(KINDS), 2))
 COPY_KINDS: Final = ("copied_directory", "copied_cluster", "clone", "undone_wipe", "suspension", "resumed_memory")
 """What operators do to directories and machines (`sim/copies`)."""
 COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors")
-"""These are too rare for pairs."""
+"""These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
 SERIALS_EACH: Final = 1_000_000
@@ -63,8 +63,9 @@ _STREAMS: Final = (
     "reset",
     *COUNTED_ALONE,
 )
-"""Each stream has a slot of serials by its place here, so new ones must come last. `clock_back` is
-part of a jump and has no slot."""
+"""A stream's position here decides its slot of serials, so new streams must come last. `clock_back`
+is part of a jump and has no slot.
+"""
 _COUNT_AGAIN_MS: Final = 100.0
 
 
@@ -79,7 +80,7 @@ class Faults:
     double: float = 0.02
     """Messages that arrive twice."""
     late: float = 0.0
-    """Messages that arrive up to two seconds late, after those sent after them."""
+    """Messages that arrive up to two seconds late, so that later messages overtake them."""
     delay_ms_max: float = 20.0
     """The longest ordinary delay of a message."""
     fsync_ms_max: float = 8.0
@@ -89,7 +90,7 @@ class Faults:
     power_losses_per_s: float = 0.05
     """Any part of the unsynced data survives, torn at sectors."""
     disk_crashes_per_s: float = 0.05
-    """The process or the machine ends at some later disk call."""
+    """The process is killed, or the power fails, at some later disk call."""
     disk_errors_per_s: float = 0.0
     """EIO, ENOSPC or a failed sync. The operator repairs the disk when the node has stopped."""
     slow_disks_per_s: float = 0.0
@@ -101,8 +102,9 @@ class Faults:
     partitions_per_s: float = 0.2
     """Links between nodes are cut for a while."""
     resets_per_s: float = 0.0
-    """Connections end while both processes run and the link works, for example because of a
-    firewall. They are made again at once."""
+    """Connections are reset while both processes run and the link works, for example by a firewall.
+    They are reopened at once.
+    """
     slow_links_per_s: float = 0.0
     """A link becomes slow for a while."""
     pauses_per_s: float = 0.05
@@ -126,7 +128,7 @@ class Faults:
     rejoins_per_s: float = 0.05
     """An operator wipes a node and lets it rejoin."""
     losses_per_s: float = 0.0
-    """Data directories are removed by hand. The permission to return comes before or later."""
+    """A data directory is removed by hand. The node gets its permission to return before or after that."""
     changes_per_s: float = 0.0
     """Membership changes. They need some `spares` in the simulation."""
     copies_per_s: float = 0.0
@@ -141,7 +143,7 @@ class Faults:
     suspensions_per_s: float = 0.0
     """A machine is suspended for longer than an election takes. Its clock goes on."""
     resumes_per_s: float = 0.0
-    """A leader's memory and disk are set back, and it continues to lead."""
+    """A leader's memory and disk are restored to an earlier state, and the node continues to lead."""
     starvations_per_s: float = 0.0
     """The rest of a process takes all file descriptors for a while."""
     writes_per_s: float = 60.0
@@ -149,14 +151,14 @@ class Faults:
     reads_per_s: float = 30.0
     """Reads by clients."""
     durable_share: float = 0.0
-    """The share of nodes whose key-value store is on disk, so that its snapshots are points."""
+    """The share of nodes whose key-value store is on disk, so that their snapshots are checkpoints."""
 
     @property
     def exchanges_starts(self) -> bool:
-        """Return whether nodes send the identity of their starts and know those of others, as over
-        TCP.
-        This is only so where directories are copied. In other runs, a node on an older image of its
-        disk must be detected by the entries that it lacks.
+        """Return whether nodes exchange the history of their boots, as they do over TCP.
+
+        They do so only in runs in which directories are copied. In other runs, a node on an older
+        image of its disk must be detected by the entries that it lacks.
         """
         return self.copies_per_s + self.moves_per_s + self.clones_per_s + self.undone_wipes_per_s > 0
 
@@ -177,7 +179,7 @@ MEMBERSHIP: Final = Faults(losses_per_s=0.1, changes_per_s=0.5)
 
 @dataclass(frozen=True)
 class AllBut:
-    """The serials of every fault except these. Leaving them out keeps only these faults."""
+    """The serials of all faults except the given ones. Leaving out this set keeps only the given faults."""
 
     kept: frozenset[int]
 

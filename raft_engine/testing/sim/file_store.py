@@ -115,7 +115,11 @@ def encode_file(store: MemoryStore) -> bytes:
 
 
 def decode_file(data: bytes, path: Path) -> tuple[list[bytes], LogId]:
-    """Return the chunks of a state, and its last entry. May raise Damaged."""
+    """Return the chunks of a state, and its last entry.
+
+    Raises:
+        Damaged: The file is corrupt.
+    """
 
     def read_at(offset: int, count: int) -> bytes:
         return data[offset : offset + count]

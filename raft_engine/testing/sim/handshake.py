@@ -1,11 +1,11 @@
-"""Decides which process of a node others accept: the rule of the transport, applied to every
+"""Decides which process of a node the other nodes accept, by applying the transport's rule to every
 simulated message.
-Each start of a node has an identity. A node accepts an unknown start only after the same start has
-answered at the member's address. It refuses a start that does not descend from the newest known one
-(`transport/rollback_detection`).
-The known starts are written to disk a little later, as in a real node, so a crash may lose them.
-Source: docs/decisions/0017-which-process-counts.md, rules 2 and 3; `transport/listener`,
-`transport/dialing`.
+
+Each start of a node (a boot) has an identity. A node accepts an unknown boot only after the same
+boot has answered at the member's address. It refuses a boot that does not descend from the newest
+known boot (`transport/rollback_detection`). As in a real node, the known boots reach the disk a
+little later, so a crash may lose them. Source: docs/decisions/0017-which-process-counts.md, rules 2
+and 3; `transport/listener`, `transport/dialing`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Process(Protocol):
 
 
 class Handshakes:
-    """The starts that one process reports of itself, and those that it knows of others."""
+    """The boots that one process reports for itself, and the boots that it knows of other nodes."""
 
     def __init__(self, node: Process, data_dir: DataDir) -> None:
         data_dir.name_boot(f"{node.files.random_bits(64):016x}")

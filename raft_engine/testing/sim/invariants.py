@@ -119,9 +119,10 @@ class Checks:
             assert found.holds(entry.log_id), f"durability: {node.me} has lost {entry}, which was durable"
 
     def _made_way_for_a_snapshot(self, promised: DiskImage, start: LogId) -> bool:
-        """Return whether the log begins again after a committed entry that it contradicted.
-        A process may die between adopting a leader's snapshot and resetting its log. Then it resets
-        the log at its next start.
+        """Return whether the log was reset because it contradicted a committed entry.
+
+        A process may die between adopting a leader's snapshot and resetting its log. The node then
+        resets the log at its next start.
         """
         is_within = promised.purged.index < start.index <= promised.last.index
         is_committed = 0 < start.index <= len(self.committed) and self.committed[start.index - 1].log_id == start
@@ -214,8 +215,8 @@ class Checks:
                 self._configuration_follows(found[0])
 
     def _quorum_holds(self, entry: Entry, memberships: list[Membership]) -> None:
-        """Check that the entry is on the disks of a quorum. A leader that now begins another
-        configuration has counted by the previous one.
+        """Check that the entry is on the disks of a quorum. A leader that is just beginning a new
+        configuration has counted the quorum of the previous one.
         """
         voters = {peer for membership in memberships for peer in membership.voters()}
         holders: set[PeerId] = set()

@@ -40,11 +40,13 @@ WORK_MAX: Final = 2_000_000
 @dataclass(slots=True)
 class Operation:
     """One call of a client.
-    `argument`: what "put" and "cas" write. `expected`: what "cas" compares with. `returned`: None
-    if there was no answer.
 
-    `result`: for "get", the value read (None: no such key); for "cas", whether it wrote; for
-    "delete", whether the key existed (None: unknown).
+    Attributes:
+        argument: The value that "put" and "cas" write.
+        expected: The value that "cas" compares with.
+        returned: When the answer came, or None if there was no answer.
+        result: For "get", the value read, or None if the key did not exist. For "cas", whether it
+            wrote. For "delete", whether the key existed, or None if that is unknown.
     """
 
     process: Hashable
@@ -300,8 +302,9 @@ def _step(state: Hashable, operation: Operation) -> Hashable:
 
 def _that_matter(operations: Sequence[Operation], answered: Sequence[Operation]) -> list[Operation]:
     """Return the unanswered operations that can influence an answer.
-    An unanswered read has no influence. If all answers are reads, a write that none of them saw
-    need not have happened.
+
+    An unanswered read has no influence. If all answered operations are reads, a write that no read
+    saw need not have happened.
     """
     found = [item for item in operations if item.returned is None and item.action != "get"]
     if any(item.action == "cas" or (item.action == "delete" and item.result is not None) for item in answered):
@@ -316,10 +319,12 @@ def _that_matter(operations: Sequence[Operation], answered: Sequence[Operation])
 
 @dataclass(frozen=True)
 class StaleRead:
-    """A read of the state that one node had applied. It may be old, but the cluster must have been
-    in this state.
-    `reader`: one run of one node, in which the state never goes back. `index`: the last entry that
-    was applied.
+    """A read of the state that one node had applied. The state may be old, but the cluster must
+    have had it.
+
+    Attributes:
+        reader: One run of one node, during which the state never goes back.
+        index: The last entry that was applied.
     """
 
     reader: Hashable
@@ -333,7 +338,7 @@ def check_stale(reads: Iterable[StaleRead], writes: Sequence[tuple[int, Hashable
     earlier state than before.
 
     Args:
-        reads: in the order in which each reader answered.
+        reads: In the order in which each reader answered.
         writes: (index, key, value) of the committed entries, in order; value None is a deletion.
     """
     at: dict[Hashable, tuple[list[int], list[Hashable]]] = {}

@@ -1,19 +1,18 @@
-"""Sets the memory and disk of a leader back to an earlier moment. It continues to lead, but lacks
-what it has sent since.
+"""Restores the memory and disk of a leader to an earlier moment.
 
-The machine itself cannot detect this. Its monotonic clock is set back as well, so for a moment it
-trusts its old lease, and lease reads guarantee nothing.
+The node continues to lead, but lacks the entries that it has sent since. The machine itself cannot
+detect this. Its monotonic clock is set back too, so for a moment the node trusts its old lease, and
+lease reads guarantee nothing.
 
-The followers hold entries of its term that it does not know. So it must stop at their first answer
-(`RolledBack`) and must be excluded.
+The followers hold entries of the leader's term that the leader does not know. So the leader must
+stop at their first answer (`RolledBack`), and must be excluded.
 
-The limits are those of an older disk image (`sim/nemesis`): every other voter holds everything that
-the leader held. A follower is not tested separately, because it is detected in the same way as an
-older disk.
+The limits are the same as for an older disk image (`sim/nemesis`): every other voter holds
+everything that the leader held. Followers are not tested separately, because a restored follower is
+detected in the same way as an older disk.
 
-What such a leader writes before it stops is not compared with the entries that it lacks. It must
-never be committed.
-Source: docs/decisions/0017-which-process-counts.md, rule 6.
+The entries that such a leader writes before it stops are not compared with the entries that it
+lacks. They must never be committed. Source: docs/decisions/0017-which-process-counts.md, rule 6.
 """
 
 from __future__ import annotations

@@ -152,7 +152,7 @@ class Nemesis:
         node = self._some_or_leader(dice, 0.3)
         calls, power = dice.randint(1, 25), dice.random() < 0.6
         if node.engine is None or node.under_repair:
-            # It is down, so it dies while it starts.
+            # The node is down, so it dies during its next start.
             calls = dice.randint(1, 60)
         self._note(serial, "crash_at_disk_call", f"{node.me} in {calls} calls, power: {power}")
         node.die_at_call(calls, power=power)
@@ -285,8 +285,8 @@ class Nemesis:
             return
         image, promised, me = node.disk.durable.copy(), node.durable.copy(), node.me
         known = node.engine.state.effective.log_id
-        # An image has more than was reported if a sync had made progress, and less if a truncation
-        # had.
+        # An image holds more than was reported if a sync was in progress, and less if a truncation
+        # was in progress.
         unreported = tuple(node.unreported)
 
         def put_back() -> None:
@@ -469,8 +469,8 @@ class Nemesis:
             self._note(serial, "membership_change", f"asked of {leader.me}", 500.0)
 
     def _coup(self, serial: int, dice: random.Random) -> None:
-        """Test leases: when the election begins, some nodes have heard from the leader later than
-        others.
+        """Test leases: start an election when some nodes have heard from the leader more recently
+        than others.
         """
         simulation = self._simulation
         leader = simulation.leader()

@@ -1,8 +1,9 @@
 """One simulated machine with its process: the real core, stores, workers and state machine, in
 virtual time.
-The disk outlives the process, and a crash ends the process. What threads do in a real node happens
-here at separate moments: a batch is written, synced later, and reported later still. So a crash may
-come between any two of these, or at any single disk call.
+
+The disk outlives the process. What threads do in a real node happens here at separate moments: a
+batch is written, synced later, and reported later still. So a crash may come between any two of
+these steps, or at any single disk call.
 
 The log is written by the same code as in production (`LogWorker._perform`). The real `Dispatcher`
 distributes commands, and the real `ApplyWorker` applies entries.
@@ -72,7 +73,7 @@ _TICKED: Final = Ticked()
 
 
 class ProcessEnds(BaseException):
-    """The process ends in the middle of a call. Nothing may catch this."""
+    """The process dies in the middle of a call. No code of the node may catch this exception."""
 
 
 class Booted(msgspec.Struct, frozen=True):
@@ -83,8 +84,8 @@ class Booted(msgspec.Struct, frozen=True):
 
 
 class Died(msgspec.Struct, frozen=True):
-    """For watchers: the engine has ended. `how`: killed, power, failed (by itself), stopped (by an
-    operator).
+    """Tells watchers that the engine has stopped. `how` is `killed`, `power`, `failed` or `stopped`
+    (by an operator).
     """
 
     how: str
@@ -160,15 +161,16 @@ class World(Surroundings, Protocol):
 class SimNode:
     """A machine with a disk. While `engine` is set, a node runs on it.
 
-    Args: clone: number of a second machine for the same node, beside the one at its address.
+    Args:
+        clone: For a second machine of the same node, at another address, the number of that clone.
     """
 
     takes_no_part = False
     """The directory is a copy that is not confirmed yet, or the node is fenced."""
     is_put_back = False
-    """It continues to lead with an older memory (`sim/memory_rollback`)."""
+    """Whether the node continues to lead with an older memory (`sim/memory_rollback`)."""
     outdated_disk: SimDisk | None = None
-    """A disk that lacks what the node has acknowledged on another one. The node cannot know it."""
+    """A disk that lacks what the node has acknowledged on another disk. The node cannot detect that."""
     previous_disk: SavedDisk | None = None
     """The directory that a copy has replaced, while the copy has acknowledged nothing."""
 
@@ -203,13 +205,15 @@ class SimNode:
         self.paused_until = 0.0
         self.slow_until = 0.0
         self.slowness = 1.0
-        """Share of `Faults.fsync_ms_max` that a sync takes at most: disks differ."""
+        """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
         self.dice = simulation.chaos.stream(f"node {node_id}" + f" clone {clone}" * bool(clone))
         self.rate = 1.0
         self._clock_since = 0.0
         self._clock_base = 1000.0
         self.wall_jump_ms = 0.0
-        """The error of its time of day. It may go back; the monotonic clock never does."""
+        """The error of the machine's wall clock. That clock may go back, but the monotonic clock
+        never does.
+        """
         self.tickets = Tickets()
         self.transport = _Transport(self)
         self.threads = _Threads(self)
@@ -247,8 +251,8 @@ class SimNode:
         return self.simulation.now + self.wall_jump_ms
 
     def later(self, delay_ms: float, action: Callable[[], None]) -> None:
-        """Do `action` in this process after `delay_ms`. If the process is paused then, do it later.
-        If it has ended, do nothing.
+        """Run `action` in this process after `delay_ms`. A pause of the process delays the action,
+        and the death of the process cancels it.
         """
         start_number = self.start_number
 
@@ -263,8 +267,8 @@ class SimNode:
         self.simulation.at(delay_ms, act)
 
     def guarded(self, action: Callable[[], T]) -> T | None:
-        """Do something that uses the disk. Errors that end a real process or engine end this
-        one.
+        """Run an action that uses the disk. An error that would stop a real process or engine stops
+        the simulated one.
         """
         try:
             return action()
@@ -357,7 +361,12 @@ class SimNode:
     # -- starting ----------------------------------------------------------------------------------
 
     def open(self, *, stores: bool, starts: bool = True) -> DataDir:
-        """Return the opened data directory. May raise RaftError or ProcessEnds."""
+        """Return the opened data directory.
+
+        Raises:
+            RaftError: The directory cannot be used.
+            ProcessEnds: The process died at a disk call.
+        """
         return DataDir(
             DATA,
             CLUSTER,
@@ -736,7 +745,7 @@ class CheckedMachine:
 
 
 class CheckedFileStore(CheckedMachine, SendsFile):
-    """The same for a store on disk, whose snapshots are points."""
+    """A `CheckedMachine` for a store on disk, whose snapshots are checkpoints."""
 
     file_format = FileStore.file_format
 

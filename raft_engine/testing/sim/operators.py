@@ -176,7 +176,7 @@ class Operators:
     # -- members -----------------------------------------------------------------------------------
 
     def change(self, leader: SimNode, dice: random.Random) -> bool:
-        """Ask for other members. Return whether a request was sent."""
+        """Request a random membership change. Return whether a request was sent."""
         if leader.engine is None or not self.all_healthy(leader):
             return False
         simulation = self._simulation
@@ -201,7 +201,7 @@ class Operators:
     # -- repairs -----------------------------------------------------------------------------------
 
     def look(self, look_at_copies: Callable[[], None]) -> None:
-        """Check the cluster regularly: repair nodes that do not start, and permit fenced ones."""
+        """Check the cluster regularly. Repair nodes that do not start, and let fenced nodes return."""
         simulation = self._simulation
         self._returns.look()
         look_at_copies()
@@ -232,7 +232,7 @@ class Operators:
             self.lose(node, dice)
 
     def _repair_non_member(self, node: SimNode) -> None:
-        """Replace a node that is no member. This is safe at once."""
+        """Replace a node that is not a member, which is safe at any time."""
         leader = self._simulation.leader()
         if leader is not None and not _is_known(leader, node):
             self.lose(node, self._chance)

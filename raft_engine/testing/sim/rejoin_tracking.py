@@ -1,7 +1,8 @@
 """Records which nodes were wiped, lost or set back, and whether they became full members again.
-A node is back when the leader counts it again under its present incarnation, and everything that
-was committed when it left is durable on it. If another loss comes before that, the count for the
-node begins again.
+
+A node is back when the leader counts it again under its current incarnation, and when everything
+that was committed before it left is durable on the node. If the node loses its data again before
+that, its count starts over.
 """
 
 from __future__ import annotations

@@ -50,8 +50,12 @@ _LOSSES: Final = {
 
 
 class Row(NamedTuple):
-    """One step. `source`: the sender, if there is one. `lost`: the message did not arrive. `roles`:
-    one mark for each node, after the step.
+    """One step of the chart.
+
+    Attributes:
+        source: The sender, if the step is a message.
+        lost: Whether the message was lost.
+        roles: One mark for each node, after the step.
     """
 
     at_ms: float

@@ -46,8 +46,8 @@ _SUFFIXES: Final = "abcdefghijklmnopqrstuvwxyz"
 
 @dataclass(frozen=True)
 class After:
-    """The state of a node after an event. All values are indexes, except the last entry's term.
-    `pending`: the number of writes that are not durable yet.
+    """The state of a node after an event. All values are indexes, except the last entry's term and
+    `pending`, the number of writes that are not durable yet.
     """
 
     term: int

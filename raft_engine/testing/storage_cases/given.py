@@ -32,8 +32,8 @@ class MachineMaker(msgspec.Struct, frozen=True):
     Attributes:
         make: A function that returns a new, empty machine.
         data: A function that returns the command of entry `i`. Every command must change the state.
-        reopen: A function that ends a machine as the end of its process would, and returns it
-            started again. None means that nothing survives a restart.
+        reopen: A function that closes a machine as the exit of its process would, and returns the
+            restarted machine. None means that nothing survives a restart.
     """
 
     make: Callable[[], StateMachine]

@@ -125,8 +125,8 @@ def check_a_log_of_another_leader_gives_way_to_the_snapshot(stores: Stores) -> N
 
 
 def check_a_state_machine_of_another_log_is_refused(stores: Stores) -> None:
-    """This tests only a state machine that survives a restart. Any other one is empty, so it is
-    never ahead of the log.
+    """This case tests only a state machine that survives a restart. Any other machine starts empty,
+    so it is never ahead of the log.
     """
     _with_log(stores, *blanks(1, 9, term=1))
     machine = stores.machine.make()
