@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -110,12 +109,6 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
         raise UnreadableTextError(f"{name} is not TOML: {error}", "") from error
     except RecursionError as error:
         raise UnreadableTextError(f"{name} is not TOML: it is nested too deeply", "") from error
-
-
-def nodes_in_words(ids: Iterable[int]) -> str:
-    """Return "node 1", "nodes 1 and 2" or "nodes 1, 2 and 3"."""
-    *others, last = [str(node) for node in ids] or [""]
-    return f"nodes {', '.join(others)} and {last}" if others else f"node {last}" if last else "no node"
 
 
 def printable(text: str) -> str:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.exactly_once import OPEN, split_data, write_data
-from raft_engine.common.text import nodes_in_words
+from raft_engine.common.wording import node_list
 from raft_engine.errors import Rejected
 from raft_engine.recipes.calls import OTHER_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
@@ -86,7 +86,7 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
     for name in sorted({name for program in programs.values() for name in program.changes.get(command, ())}):
         if lacking := [node for node, program in programs.items() if name not in program.attributes]:
             raise NotYetSupported(
-                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {nodes_in_words(lacking)}"
+                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {node_list(lacking)}"
             )
     return sorted({name for program in programs.values() for name in state.program.attributes.keys() - program.attributes})
 
@@ -166,7 +166,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         if own and len(lacking) == len(problems):
             raise NoSuchCall(f"{own}; {OTHER_VERSION}")
         if own or lacking:
-            where = f"; not yet on {nodes_in_words(lacking)}" if lacking else ""
+            where = f"; not yet on {node_list(lacking)}" if lacking else ""
             raise NotYetSupported(f"{_MIXED}: {own or problems[lacking[0]]}{where}")
     if neutral.objects and is_command:
         try:
@@ -183,9 +183,9 @@ def _check_versions(state: State, what: Method[..., Any], members: Collection[in
     if state.is_exact:  # from then on, a member without a report is one that is still joining
         members = [node for node in members if -node in versions]
     if older := sorted(node for node in members if versions.get(node, 1) < what.since):
-        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {nodes_in_words(older)}")
+        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {node_list(older)}")
     older = sorted(node for node in members if versions.get(-node, 1) < what.recipes_since)
     if older and versions.get(CLUSTER, 0) < what.recipes_since:
         raise NotYetSupported(
-            f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {nodes_in_words(older)}"
+            f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {node_list(older)}"
         )
