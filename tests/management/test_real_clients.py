@@ -6,6 +6,8 @@ import asyncio
 import hashlib
 import http.client
 import json
+import re
+import shlex
 import shutil
 import urllib.request
 from pathlib import Path
@@ -21,6 +23,7 @@ from raft_engine.types.metrics import ServerState
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import MEMBERSHIP, FakeNode, refused
 from tests.management.recorded import RECORDED
+from tests.samples import comparing
 
 HERE = Path(__file__).parent
 TIMEOUT_S = 240
@@ -82,6 +85,18 @@ async def test_java(endpoint):
 async def test_node(endpoint):
     assert (await run("node", "--input-type=module", "--eval", NODE, endpoint.url)).split() == ["200"] * 4 + ["hello"]
     assert values(endpoint, "node") == WRITTEN
+
+
+async def test_the_samples_of_the_page_for_clients(endpoint):
+    async def follow(section):
+        for sample in [*section.left]:
+            command = re.sub(r"http://127\.0\.0\.1:\d+", endpoint.url, sample.command)
+            section.compare(sample.command, await run(*shlex.split(command)))
+
+    with comparing("clients.md", "Writing") as section:
+        await follow(section)
+    with comparing("clients.md", "Reading") as section:
+        await follow(section)
 
 
 async def test_curl(endpoint, tmp_path):

@@ -624,7 +624,7 @@ async def test_a_mark_is_asked_for_before_it_is_applied_so_that_no_newer_one_tak
 
 async def test_a_digest_that_is_not_reached_in_time_is_504(client):
     reply = await client.get("/v1/digest", params={"at": "13", "wait": "10ms"})
-    assert (reply.status_code, reply.json()["detail"]) == (504, "applied up to 12, not yet 13")
+    assert (reply.status_code, reply.json()["detail"]) == (504, "this node has applied the log up to entry 12, not yet 13")
 
 
 async def test_a_digest_of_an_index_that_is_no_mark_is_409_and_says_what_to_do(node, client):

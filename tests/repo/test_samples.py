@@ -18,7 +18,6 @@ NOT_YET = {
     "scripting.md",
     "../README.md",
     "backup.md",
-    "clients.md",
     "cluster.md",
     "disaster.md",
     "http-api.md",

@@ -55,7 +55,7 @@ def test_a_file_that_spells_out_the_documented_defaults_means_the_same(tmp_path)
 @pytest.mark.parametrize(
     ("advertised", "expected"),
     [
-        ("http://node1", "clients are sent to 80; the node listens on 9101"),
+        ("http://node1", "clients are sent to 80, but the node listens on 9101"),
         ("https://node1", "clients are sent to 443"),
         ("http://node1:80", ""),
         ("http://node1:9101", ""),
@@ -244,7 +244,7 @@ def test_paths_are_those_that_their_writer_means(tmp_path, monkeypatch):
         (
             "127.0.0.1:9101",
             "0.0.0.0:9101",
-            'listen.management is every address of this machine; set the address for the other nodes: [advertise] management = "http://',
+            'listen.management stands for every address of this machine; say which address the other nodes should use: [advertise] management = "http://',
         ),
         ("data/n1", "$NOT_SET_ANYWHERE/n1", "data_dir: '$NOT_SET_ANYWHERE/n1': the variable NOT_SET_ANYWHERE is not set"),
         (
