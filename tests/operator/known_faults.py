@@ -1,9 +1,9 @@
 """Faults that raftctl has had, each as a small change of its source: what the operator simulator
 must find.
 
-    python -m tests.operator.known_faults [NAME…]      hunt them, and print their rows of the table
+    python -m tests.operator.known_faults [NAME…]      hunt them, and print the seed that finds each
 
-A change must fit exactly once. docs/internals/testing.md has the table.
+A change must fit exactly once.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

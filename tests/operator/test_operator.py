@@ -48,6 +48,5 @@ def test_failure_prints_seed_and_shortest_sequence():
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
-def test_known_fault_fits_the_code_and_is_in_the_table(fault):
+def test_known_fault_fits_the_code(fault):
     assert fits(fault) == ""
-    assert f"| `{fault.name}` |" in (ROOT / "docs" / "internals" / "testing.md").read_text("utf-8")
