@@ -225,9 +225,7 @@ def test_the_command_for_an_authority_that_ends_renews_the_authority(tmp_path, m
     monkeypatch.setattr(time, "time", lambda: then)
     hints = {alarm.detail.partition(" in ")[0]: alarm.hint for alarm in watch.alarms}
     assert hints["the certificate"].startswith("raftctl cert node 1 --renew")
-    assert next(hint for what, hint in hints.items() if what.startswith("the CA")).startswith(
-        "raftctl cert ca --renew"
-    )
+    assert next(hint for what, hint in hints.items() if what.startswith("the CA")).startswith("raftctl cert ca --renew")
 
 
 def test_a_certificate_of_another_authority_is_renewed_there(tmp_path, monkeypatch):
