@@ -133,7 +133,7 @@ _MAIN: Final = {
         etcd=Works("Check that the leader still has a quorum, by a linearizable read."),
     ),
     "snapshot": Entry(
-        "trigger.snapshot", "Build a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
+        "trigger.snapshot", "Take a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
         etcd=Works("Save a snapshot to a file."),
         instead=Advice("etcd takes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
     ),
@@ -183,7 +183,7 @@ _OBSERVE: Final = {
         ),
     ),
     "history": Entry(
-        "history.history", "List elections, changes of members and operators' actions.", Listed.BY_NAME,
+        "history.history", "List elections, membership changes and operators' actions.", Listed.BY_NAME,
         example="--since 7d --kind election",
         instead=Advice("etcd keeps its history in the logs of its members", "from now on", Command("watch")),
     ),
@@ -377,7 +377,7 @@ _SET_UP: Final = {
     "cluster": Entry(summary="Write the files for the machines of a secure cluster.", is_local=True),
     "cluster new": Entry("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3"),
     "init": Entry(
-        "cluster_setup.init", "Form a new cluster from its first members.", Listed.BY_NAME,
+        "cluster_setup.init", "Form a new cluster from its initial members.", Listed.BY_NAME,
         instead="start the members with --initial-cluster and --initial-cluster-state new",
     ),
     "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),

@@ -1,3 +1,1 @@
-"""One request that changes a cluster: plan, confirm, send, observe; and the explanation of what it
-would do.
-"""
+"""Changes to a cluster: each is planned, confirmed, sent and observed, or only explained."""

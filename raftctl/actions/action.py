@@ -1,9 +1,8 @@
-"""A change before it is made: the plan that `--dry-run` shows, the operator confirms and the command
-carries out.
+"""The plan of a change: what `--dry-run` shows, the operator confirms and the command carries out.
 
-A command subclasses `Plan` with what it needs to act, passes it to `perform.approve`, and then acts
-on that value alone: it does what the plan names or less, and only where what the plan saw is still
-so. `Action` is the plan of one request to a node.
+A command subclasses `Plan` with the data that it needs, passes the plan to `perform.approve`, and then
+acts on that plan alone. The command does no more than the plan names, and only while the state that the
+plan saw is unchanged. `Action` is the plan of one request to a node.
 """
 
 from __future__ import annotations
@@ -53,11 +52,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         name: The kind of change, for programs.
-        what: Completes "… is refused" and, as a question, "…? [y/N]".
+        what: An imperative phrase in lower case, such as "remove node 3 from cluster orders". It
+            completes "refused to …", and is the question that the operator confirms.
         cluster: The name that `--confirm` must match.
-        tier: For a change to data, `Effect.tier`.
-        node: The node that acts, if it is one.
-        findings: Its rules; one that does not hold refuses it.
+        tier: How much confirmation is needed; for a change to data, `Effect.tier`.
+        node: The node that acts, if a single node does.
+        findings: The results of the checks. One failed check refuses the plan.
         steps: Sentences, which may name commands; shown by a dry run and before the question.
         details: Further fields for `--dry-run -o json`.
     """
@@ -97,11 +97,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 class Action(Plan, frozen=True, kw_only=True):
     """One request that changes the cluster.
 
-    `seen` returns a sentence once an observation shows the effect. `voters`: the voters afterwards,
-    for a membership change.
-    `works`: whether an observation shows that the node is still at it, so that the default of
-    `--timeout` does not end the wait. `catches_up`: the node whose progress is shown meanwhile.
-    `first`: an action that the plan includes, and whose effect this one needs.
+    Attributes:
+        requested: The parameters of the request.
+        send: Sends the request, and returns the reply.
+        seen: Returns a sentence once an observation shows the effect.
+        voters: The voters after a membership change.
+        catches_up: The node whose progress is shown during the wait.
+        first: An action that the plan includes, and whose effect this action needs.
+        works: Returns whether the node is still making progress. While it is, the default of
+            `--timeout` does not end the wait.
     """
 
     requested: Request
@@ -117,14 +121,14 @@ class Action(Plan, frozen=True, kw_only=True):
         return {**super().data, "requested": self.requested}
 
     def reply(self, node: int, detail: str, *, changed: bool = False) -> ActionReply:
-        """Return a result for which there is no reply of a node."""
+        """Return a result for a request that no node has answered."""
         requested = msgspec.to_builtins(self.requested)
         return ActionReply(action=self.name, node=node, requested=requested, changed=changed, detail=detail)
 
 
 class LeftOut(msgspec.Struct, frozen=True):
-    """A chosen node that cannot be reached. `why` is a sentence; `later` is the command to run once
-    it can.
+    """A selected node that is unreachable. `why` is a sentence, and `later` is the command to run once
+    the node is back.
     """
 
     node: int
@@ -133,7 +137,7 @@ class LeftOut(msgspec.Struct, frozen=True):
 
 
 def wait_s(session: Session) -> float:
-    """Return how long a node may wait for the effect: not longer than the caller."""
+    """Return how long a node may wait for the effect, which is never longer than raftctl waits."""
     return session.deadline.server_wait_s(WAIT_S)
 
 

@@ -32,9 +32,7 @@ class Row(NamedTuple):
 
 
 class Summary(NamedTuple):
-    """A backup that was read to its end. `keys`: None if it is of another state machine than the
-    bundled store.
-    """
+    """A backup that was read to its end. `keys` is None if the backup is of a custom state machine."""
 
     about: BackupDescription
     keys: int | None
@@ -49,9 +47,13 @@ class Summary(NamedTuple):
         about = self.about
         keys = f"state of {printable(about.state_machine)}" if self.keys is None else counted(self.keys, "key")
         taken_at = printable(about.taken_at).replace("T", " ").split(".")[0].rstrip("Z") + "Z"
-        holds = f"holds every write acknowledged before {taken_at}" if about.current else f"of {taken_at}, may lack writes"
+        holds = (
+            f"holds every write acknowledged before {taken_at}"
+            if about.current
+            else f"taken {taken_at}, may lack recent writes"
+        )
         if about.committed not in {None, about.last_log_id}:
-            holds += ", and may hold some that were never committed"
+            holds += ", and may hold writes that were never committed"
         if about.left_out is not None:
             holds += f", and lacks {counted(about.left_out.count, 'damaged key')}"
         if about.program == "etcd":
@@ -87,13 +89,13 @@ def _left_out(left_out: LeftOut) -> dict[str, Any]:
 
 
 class Readable(Protocol):
-    """A binary file, or what is read like one."""
+    """A binary file, or an object that is read like one."""
 
     def read(self, count: int, /) -> bytes: ...
 
 
 class BackupFile:
-    """One backup, read from front to end.
+    """One backup, read from start to end.
 
     Raises:
         CtlError: `damaged`, `newer_format`.
@@ -114,17 +116,17 @@ class BackupFile:
         """Check that the backup holds keys.
 
         Raises:
-            CtlError: `not_supported`: it is of the state machine of another program.
+            CtlError: `not_supported`: the backup is of a custom state machine.
         """
         if not self.has_keys:
             raise CtlError(
                 "not_supported",
                 f"{self._name} holds the state of {self.about.state_machine}, not of the bundled key-value store",
-                hint="its own program can read it",
+                hint="only the application that wrote this backup can read its contents",
             )
 
     def rows(self) -> Iterator[Row]:
-        """Yield every key in order. Only after the last one all of them are known to be sound."""
+        """Yield every key in order. The keys are known to be intact only after the last one."""
         for block in self._key_blocks():
             yield from map(Row._make, block.rows)
 
@@ -148,21 +150,23 @@ class BackupFile:
 
     @property
     def summary(self) -> Summary:
-        """After the last row."""
+        """The summary, which is complete after the last row was read."""
         return Summary(self.about, self._keys, self._reader.size_bytes, self._reader.sha256)
 
 
 @contextmanager
 def damage_named(name: str) -> Iterator[None]:
-    """Turn what the decoders raise into our errors."""
+    """Turn the errors of the decoders into a `CtlError` that names the file."""
     try:
         yield
     except NewerFormat as error:
         raise CtlError(
-            "newer_format", f"{name}: {error.message}", hint="use the version that wrote it, or a later one"
+            "newer_format",
+            f"{name}: {error.message}",
+            hint="use the version that wrote this backup, or a later one",
         ) from error
     except StorageError as error:
-        where = "" if error.offset is None else f" (byte {error.offset} of {'its snapshot' if error.path != name else 'it'})"
+        where = "" if error.offset is None else f" (byte {error.offset}{' of its snapshot' * (error.path != name)})"
         what = (
             f"{name} is {error.message}" if error.message == "not a backup" else f"{name} is damaged: {error.message}{where}"
         )
@@ -179,19 +183,19 @@ def require_file(path: Path, command: str) -> None:
     """
     if is_pipe(path):
         message = f"{command} reads the backup more than once, so it needs a file, and {path} is a pipe"
-        raise usage(message, "save what the pipe delivers to a file, and name that file")
+        raise usage(message, "save the input to a file first, and pass that file")
 
 
 @contextmanager
 def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
-    """Open a file, or for `-` standard input; also return how messages call it.
+    """Open a file, or standard input for `-`. Yield the stream and its name for messages.
 
     Raises:
-        CtlError: It is not possible; the message says why.
+        CtlError: The file is missing, is a directory or cannot be read.
     """
     if str(path) == "-":
         if sys.stdin.isatty():
-            raise usage("- reads standard input, which is a terminal", "name a file, or add < FILE")
+            raise usage("- means standard input, but that is a terminal", "name a file, or add < FILE")
         yield sys.stdin.buffer, "standard input"
         return
     path = path_of(str(path), "FILE", code="usage")

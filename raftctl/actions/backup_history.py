@@ -1,8 +1,8 @@
 """Compares a backup with the history of the running cluster. No I/O.
 
-A backup of a running node holds only committed writes. One that `raft-engine backup` made of a disk
-holds its whole log, whose end may never have been committed. Revisions are indexes, and two
-branches of a log use the same ones, so the branches are told apart by log ids.
+A backup of a running node holds only committed writes. A backup that `raft-engine backup` made from a
+disk holds the whole log, whose last entries may never have been committed. Revisions are log indexes,
+and two branches of a log use the same indexes, so log ids tell the branches apart.
 Source: Raft paper 5.3 (log matching), 5.4.1 (which log is more up to date).
 """
 
@@ -20,7 +20,7 @@ class History(NamedTuple):
 
     Attributes:
         confirmed: Writes up to this revision were committed.
-        possible: Writes up to this revision may have been. Later ones are never restored.
+        possible: Writes up to this revision may have been committed. Later writes are never restored.
         newer: A key of the cluster with a higher revision is newer than the backup.
         shared: A key of the cluster up to this revision was once in the backup's history too, so if
             the backup lacks it, it was deleted there.
@@ -52,16 +52,15 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
         return History(confirmed=committed, possible=last.index, newer=committed, shared=committed)
     continued = next(filter(None, (status.continues.get(about.cluster_id) for status in statuses)), None)
     if continued is None:
-        note = "the cluster has no record of where it continues the disk's history, so the two cannot be compared"
+        note = "the cluster has no record of continuing the log of this disk, so their histories cannot be compared"
         return History(confirmed=0 if replays else committed, possible=last.index, newer=committed, shared=0, note=note)
     common = _common_index(about, continued)
     confirmed = max(committed, common)
+    disk, cluster = (f"entry {end.index} of term {end.term}" for end in (last, continued))
     if (last.term, last.index) <= (continued.term, continued.index):
-        note = (
-            f"the disk ends with {last} and the cluster continues {continued}, so it has every committed write of the disk"
-        )
+        note = f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}"
         return History(confirmed, possible=confirmed, newer=confirmed, shared=0, applied=last.index, note=note)
-    note = f"the disk ends with {last}, beyond {continued}, which the cluster continues"
+    note = f"the log on the disk ends at {disk}, but the cluster continues from {cluster}"
     newer = max(last.index, continued.index)
     return History(confirmed, possible=last.index, newer=newer, shared=common, applied=common, note=note)
 

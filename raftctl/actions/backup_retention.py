@@ -1,7 +1,6 @@
-"""Which older backups a directory keeps: the latest ones, and those of a length of time.
+"""Decides which older backups a directory keeps, by number and by age.
 
-Backups are ordered by log id. Dates only measure age, and a wrong one never moves a backup ahead of
-a later one.
+Backups are ordered by log id. Dates only measure age, so a wrong date never changes the order.
 
 Source: the names of the options and their meaning together follow restic's `--keep-last` and
 `--keep-within`.
@@ -39,8 +38,8 @@ class Retention(NamedTuple):
     ) -> list[Path]:
         """Return the files that no rule keeps.
 
-        The new backup and the latest one that surely holds every acknowledged write always stay. A
-        damaged file takes no place of an intact one.
+        The new backup always stays, and so does the latest backup that holds every acknowledged write.
+        A damaged file does not count towards the number to keep.
 
         Args:
             stored: The backups of one cluster, in the order of their log ids.
@@ -70,7 +69,7 @@ class Retention(NamedTuple):
         now = min([now, *(date for each, date in zip(stored, dates, strict=True) if date and each.path == saved)])
         first, following = len(stored), now
         for position, date in reversed(list(enumerate(dates))):
-            if date is not None and date <= now:  # otherwise it is as old as the one after it
+            if date is not None and date <= now:  # a backup dated in the future takes the date of the next one
                 following = date
             if date is None or (now - following).total_seconds() <= self.within_s:
                 first = position
@@ -78,7 +77,7 @@ class Retention(NamedTuple):
 
 
 def _time(text: str) -> dt.datetime | None:
-    """Return the time in a description; None: it is none, or has no zone."""
+    """Parse the time in a description. Return None if it is invalid or has no time zone."""
     try:
         time = dt.datetime.fromisoformat(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Saves a backup: chooses a node, fetches what it makes, checks it, records it.
+"""Saves a backup: chooses a node, downloads the backup from it, verifies and records the backup.
 
 Keys and checksums are checked as they arrive. A file gets its final name only after all of it was
 read back. If the node fails, another one is asked.
@@ -39,9 +39,9 @@ FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 """The first part has the whole description."""
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
 _SOON_S: Final = 1.0
-"""A part that comes within this time is followed by one twice as large."""
+"""If a part arrives within this time, the next part is twice as large."""
 _SHOWN_FROM_BYTES: Final = 8 * 1024 * 1024
-"""A smaller backup needs no progress."""
+"""No progress bar is shown for a smaller backup."""
 _MADE_POLL_S: Final = 30.0
 _BUSY_POLL_S: Final = 5.0
 _LAST_TRY_S: Final = 2.0
@@ -57,7 +57,7 @@ _LOST: Final = frozenset(
         *("range_not_satisfiable", "not_an_endpoint"),
     }
 )
-"""This node cannot go on; another one may be able to."""
+"""Errors after which another node may still be able to make the backup."""
 
 
 class SavePlan(Plan, frozen=True, kw_only=True):
@@ -69,7 +69,7 @@ class SavePlan(Plan, frozen=True, kw_only=True):
 
 
 class Recording(NamedTuple):
-    """`failure`: why a backup could not be recorded. Without one it was, unless a later one is."""
+    """Whether a backup was recorded. `failure` says why not; it is empty if a later backup is recorded."""
 
     is_recorded: bool
     failure: str = ""
@@ -78,8 +78,10 @@ class Recording(NamedTuple):
 class Saved(NamedTuple):
     """A backup in a file.
 
-    `others`: how many backups the directory has of each other cluster with this name. `resumed`: an
-    earlier command began it. `up_to_date`: it holds every write acknowledged before this command.
+    Attributes:
+        others: For each other cluster with this name, the number of its backups in the directory.
+        resumed: An earlier command began the download.
+        up_to_date: The backup holds every write that was acknowledged before this command.
     """
 
     node: int
@@ -130,7 +132,7 @@ class _Arriving:
 
 
 class Saver:
-    """One `backup save`. `node`: the only one to ask."""
+    """One run of `backup save`. If `node` is given, no other node is asked."""
 
     def __init__(self, session: Session, *, node: int | None, stale: bool, skip_damaged: bool = False) -> None:
         self._session = session
@@ -142,7 +144,7 @@ class Saver:
         """Failures that were printed."""
 
     def plan(self, written: str, target: Target | None, keep: Retention, forget: str | None) -> SavePlan:
-        """Return who makes the backup, and what is deleted after it.
+        """Return which node makes the backup, and which files are deleted afterwards.
 
         Args:
             written: The target as the operator typed it.
@@ -162,11 +164,11 @@ class Saver:
             except OSError as error:
                 self._session.output.warn(f"older backups cannot be listed: {error}")
             for path in target.damaged:
-                self._session.output.warn(f"{printable(str(path))} is damaged, and takes no place of --keep")
+                self._session.output.warn(f"{printable(str(path))} is damaged, and does not count towards --keep")
         node = self._chosen(observed) if self._session.flags.dry_run else self._node
         return SavePlan(
             name="save_backup",
-            what=f"save a backup{f' by node {node}' if node else ''} to {printable(written)}",
+            what=f"save a backup{f' of node {node}' if node else ''} to {printable(written)}",
             cluster=observed.cluster,
             tier=Tier.MILD,  # it runs unattended, and deletes only after a verified backup
             node=node,
@@ -208,7 +210,7 @@ class Saver:
         )
 
     def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
-        """Fetch the rest, check all of it, and give the file its name. None: start over."""
+        """Download the rest, verify the file and give it its final name. Return None to start over."""
         try:
             part.need(source.first.size_bytes)
             summary = self._fetched(source, str(part.path), part.pieces(), part.size, part.append)
@@ -233,7 +235,7 @@ class Saver:
         return summary, final
 
     def _begun(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
-        """Return an unfinished file whose backup its node still has; the others are removed."""
+        """Return an unfinished file that can be resumed. Unfinished files that cannot are removed."""
         for path in target.parts(observed.cluster):
             about = described(path)
             part = PartFile(path)
@@ -275,8 +277,8 @@ class Saver:
     def _pruned(
         self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, planned: list[Path]
     ) -> tuple[list[Path], dict[str, int]]:
-        """Delete the planned files that are still expendable. Return them, and how many are left of
-        other clusters.
+        """Delete the planned files that are still expendable. Return the deleted files, and the number
+        of backups that are left of each other cluster.
         """
         removed: list[Path] = []
         if not target.is_directory:
@@ -297,7 +299,8 @@ class Saver:
     # -- into a pipe -------------------------------------------------------------------------------
 
     def to_stdout(self) -> tuple[int, BackupDescription, str]:
-        """Write it to standard output; return node, description and checksum. Nothing is recorded.
+        """Write the backup to standard output, without recording it. Return node, description and
+        checksum.
 
         Raises:
             CtlError: It is not possible; the message says why.
@@ -308,17 +311,17 @@ class Saver:
             try:
                 streams.write_bytes(data)
             except streams.OutputLostError as lost:
-                raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
+                raise CtlError("target_failed", f"{lost}; the output is not a usable backup") from lost
 
         try:
             write(source.first.data)
             first = source.first.data
-            summary = self._fetched(source, "what was written", iter([first]), len(first), write)
+            summary = self._fetched(source, "the output", iter([first]), len(first), write)
         except CtlError as error:
             if error.code not in _LOST:
                 self._drop(source)
                 raise
-            message = f"node {source.node} was lost during the download ({error.message}); what was written is not a backup"
+            message = f"node {source.node} failed during the download ({error.message}); the output is not a usable backup"
             raise CtlError("unreachable", message, hint="repeat the command") from error
         self._drop(source)
         return source.node, source.about, summary.sha256
@@ -326,7 +329,7 @@ class Saver:
     # -- from a node -------------------------------------------------------------------------------
 
     def _make(self, observed: Observation) -> Source:
-        """Have a node make a backup, the best one first.
+        """Ask the nodes for a backup, the most suitable node first.
 
         Raises:
             CtlError: It is not possible; the message says why.
@@ -339,7 +342,9 @@ class Saver:
             except CtlError as error:
                 if error.code in _NO_QUORUM and time.monotonic() >= gives_up_at:
                     raise CtlError(
-                        error.code, f"{error.message}; nothing was saved", hint="--stale saves what one node has"
+                        error.code,
+                        f"{error.message}; nothing was saved",
+                        hint="to save the data of one node without a quorum, add --stale",
                     ) from error
                 if error.code not in _LOST | _NO_QUORUM:
                     raise
@@ -354,7 +359,7 @@ class Saver:
             self._wait_for_busy()
             if observed.status(self._node) is None:
                 known = ", ".join(str(status.node_id) for status in observed.statuses)
-                raise CtlError("node_not_found", f"node {self._node} does not answer; those that do: {known}")
+                raise CtlError("node_not_found", f"node {self._node} does not answer; reachable nodes: {known}")
             return self._node
         try:
             failed = {node: error.message for node, error in self._failed.items()}
@@ -376,7 +381,9 @@ class Saver:
         deadline = self._session.deadline
         if deadline.left_s < _LAST_TRY_S or not deadline.again(every_s=_BUSY_POLL_S):
             message = f"{node_list(busy, 'is', 'are')} busy with another backup; nothing was saved"
-            raise CtlError("busy", message, hint="repeat the command when that has ended, or wait with a longer --timeout")
+            raise CtlError(
+                "busy", message, hint="repeat the command when that backup has finished, or wait with a longer --timeout"
+            )
         self._failed = {}  # all are asked again
         return True
 
@@ -387,15 +394,15 @@ class Saver:
             CtlError: No other one may be asked.
         """
         if error.code == "not_found":
-            error = CtlError(error.code, "its version makes no backups", hint="upgrade the node", status=error.status)
+            error = CtlError(
+                error.code, "its version does not support backups", hint="upgrade the node", status=error.status
+            )
         if self._node is not None and error.code != "busy":
             raise error
-        if (node, error.code) in self._reported:
-            self._failed[node] = error
-            return
-        self._reported.add((node, error.code))
-        then = "waiting, unless another one is free" if error.code == "busy" else "asking another one"
-        self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
+        if (node, error.code) not in self._reported:
+            self._reported.add((node, error.code))
+            then = "waiting for it or another node" if error.code == "busy" else "trying another node"
+            self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
         self._failed[node] = error
 
     def _made_by(self, node: int) -> Source:
@@ -403,14 +410,14 @@ class Saver:
         begun = client.begin_backup(
             node, stale=self._stale, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
         )
-        self._session.changes.seen()  # nothing was changed that would have to be looked at after Ctrl-C
+        self._session.changes.seen()  # a backup changes nothing that needs a check after Ctrl-C
         while (first := self._first(node, begun.id)) is None:
             if not deadline.again():
                 raise CtlError("out_of_time", f"node {node} is still making the backup", hint="use a longer --timeout")
         try:
             return Source(node, begun.id, first, read_description(first.data, f"the backup of node {node}"))
         except StorageError as error:
-            raise CtlError("damaged", f"what node {node} sent is not a backup: {error.message}") from error
+            raise CtlError("damaged", f"the data that node {node} sent is not a backup: {error.message}") from error
 
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup; None: it is still being made."""
@@ -425,7 +432,8 @@ class Saver:
     def _fetched(
         self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]
     ) -> Summary:
-        """Pass what follows the `size` bytes of `held` to `take`, and check all of it on the way.
+        """Download the backup from byte `size` on, pass each part to `take`, and verify the whole
+        backup. `held` yields the first `size` bytes.
 
         Raises:
             CtlError: `damaged`, or the download failed.
@@ -445,7 +453,11 @@ class Saver:
         with ProgressBar(quiet=is_quiet, color=output.colors_stderr, title="saving") as bar:
             summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
         if summary.sha256 != last.sha256:
-            raise CtlError("damaged", f"{name} is not what node {source.node} has", hint="repeat the command")
+            raise CtlError(
+                "damaged",
+                f"the checksum of {name} differs from the one that node {source.node} reports",
+                hint="repeat the command",
+            )
         return summary
 
     def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
@@ -461,7 +473,7 @@ class Saver:
                     raise CtlError(
                         "out_of_time",
                         f"{begin} of {'' if part.sha256 else 'about '}{part.size_bytes} bytes were fetched before the timeout",
-                        hint="repeat the command: it goes on",
+                        hint="repeat the command to resume the download",
                     ) from error
                 if error.code != "unreachable" or tries == _SAME_NODE_TRIES:
                     raise
@@ -475,7 +487,9 @@ class Saver:
                 count = min(2 * count, PART_BYTES_MAX)
 
     def _drop(self, source: Source) -> None:
-        """Let the node free the space; without this request it does so after ten minutes."""
+        """Let the node free the space of the backup. Without this request the node does so after ten
+        minutes.
+        """
         try:
             self._session.engine.drop_backup(source.node, source.id)
         except CtlError as error:
@@ -495,7 +509,9 @@ def _read_back(part: PartFile, sha256: str) -> None:
             digest.update(piece)
     if digest.hexdigest() != sha256:
         raise CtlError(
-            "damaged", f"{part.path} is not what was written to it", hint="check its disk, and repeat the command"
+            "damaged",
+            f"{part.path} does not contain the data that was written to it",
+            hint="check that disk, and repeat the command",
         )
 
 
@@ -523,13 +539,17 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
         cluster_id=about.cluster_id,
     )
     if (ahead_s := (mine.time - now()).total_seconds()) > CLOCK_TOLERANCE_S:
-        session.output.warn(f"the backup is dated {human_seconds(ahead_s)} ahead", "check the clocks", Command("doctor"))
+        session.output.warn(
+            f"the backup is dated {human_seconds(ahead_s)} in the future", "check the clocks", Command("doctor")
+        )
     why = ""
     for _ in range(_RECORD_TRIES):
         try:
             known, revision = _recorded(session)
             if known is not None and _is_later(known, revision or 0, mine):
-                session.output.note(f"a later backup stays recorded: {known.last_log_id}, {printable(known.path)}")
+                session.output.note(
+                    f"this backup was not recorded, because a newer one already is: entry {known.last_log_id.index}, {printable(known.path)}"
+                )
                 return Recording(is_recorded=False)
             value, request_id = encode_record(mine), secrets.token_hex(16)
             session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
@@ -545,34 +565,36 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
 
 
 def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
-    """A genuine record was written after the end of its backup, at `revision`."""
+    """Return whether the recorded backup is newer. A genuine record was written, at `revision`, after
+    the last entry of its backup.
+    """
     return known.is_of(mine.cluster_id) and known.last_log_id > mine.last_log_id and known.last_log_id.index < revision
 
 
 def read_record(session: Session) -> BackupRecord | None:
-    """Return the record of the last backup; without a quorum, as one node has it.
+    """Return the record of the last backup. Without a quorum, return the copy that one node has.
 
     Raises:
         CtlError: It is not possible; the message says why.
     """
-    return _recorded(session, or_stale=True)[0]
-
-
-def _recorded(session: Session, *, or_stale: bool = False) -> tuple[BackupRecord | None, int | None]:
-    """Return the record and its revision; another value of the key is none."""
     try:
-        found = session.client.kv_get(RECORD_KEY, consistency="linearizable")
+        return _recorded(session)[0]
     except CtlError as error:
-        if error.code == "key_not_found":
-            return None, None
-        if not (or_stale and error.is_transient):
+        if not error.is_transient:
             raise
-        try:
-            found = session.client.kv_get(RECORD_KEY, consistency="stale")
-        except CtlError as stale_error:
-            if stale_error.code == "key_not_found":
-                return None, None
+        return _recorded(session, "stale")[0]
+
+
+def _recorded(session: Session, consistency: str = "linearizable") -> tuple[BackupRecord | None, int | None]:
+    """Return the record and the revision of its key. A value that cannot be decoded counts as no
+    record.
+    """
+    try:
+        found = session.client.kv_get(RECORD_KEY, consistency=consistency)
+    except CtlError as error:
+        if error.code != "key_not_found":
             raise
+        return None, None
     try:
         return decode_record(found.value), found.revision
     except ValueError:

@@ -1,8 +1,8 @@
-"""Where a backup is saved: a file that gets its name only when all of it is there, durable and
-checked.
+"""The file or directory that a backup is saved to.
 
-Until then it is NAME.part. Its description names the node and the backup, so a repeated command can
-continue it.
+A file gets its final name only when it is complete, durable and verified. Until then it is called
+NAME.part. The description in that file names the node and the backup, so a repeated command can resume
+the download.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Target:
         """Check the place for a backup.
 
         Raises:
-            CtlError: `usage`, it cannot be one.
+            CtlError: `usage`, a backup cannot be saved there.
         """
         refuse_pipe(path.absolute(), Advice("to write to a pipe", Command("backup save", "-")))
         if path.is_symlink():
@@ -67,7 +67,7 @@ class Target:
         self._intact: dict[Path, bool] = {}
         if not self.is_directory and (written.endswith("/") or not path.parent.is_dir()):
             missing = path if written.endswith("/") else path.parent
-            raise usage(f"there is no directory {missing}", f"mkdir -p {missing}, or mount what belongs there")
+            raise usage(f"there is no directory {missing}", f"mkdir -p {missing}, or mount the missing volume")
         if path.exists() and not self.is_directory and not path.is_file():
             raise usage(f"{path} is neither a file nor a directory", "name a file")
 
@@ -135,6 +135,7 @@ class Target:
         return self._intact[path]
 
     def _verifies(self, path: Path) -> bool:
+        """Return whether a file is intact. The target for etcd has its own check."""
         return _verifies(path)
 
 
@@ -152,14 +153,16 @@ def _verifies(path: Path) -> bool:
 
 
 def _forget_cached(descriptor: int) -> None:
-    """Let the system's cache go on holding the data of nodes, not a file that is read once."""
+    """Drop a file that is read only once from the page cache, so that it does not evict the data of
+    nodes.
+    """
     if hasattr(os, "posix_fadvise"):
         with contextlib.suppress(OSError):
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
-    """Yield the files that are called as `file_name` calls those of this cluster."""
+    """Yield the files whose names match the pattern of `file_name` for this cluster."""
     pattern = re.compile(rf"{re.escape(file_stem(cluster))}-\d{{8}}T\d{{6}}Z-\d+{re.escape(suffix)}")
     return (path for path in directory.iterdir() if pattern.fullmatch(path.name) and path.is_file())
 
@@ -176,8 +179,8 @@ def described(path: Path) -> BackupDescription | None:
 
 
 def delete(path: Path) -> None:
-    """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much
-    at once. A file that has another name, or that another process reads, is left to the system.
+    """Delete a file, and free its space in steps, because freeing much at once stalls syncs on the same
+    disk. A file that has a hard link, or that another process reads, is only unlinked.
 
     Raises:
         OSError: The file system reports an error.
@@ -221,7 +224,9 @@ class PartFile:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             os.close(self._descriptor)
-            raise CtlError("locked", f"another process is writing {path}", hint="wait for it") from error
+            raise CtlError(
+                "locked", f"another process is writing {path}", hint="wait until that process has finished"
+            ) from error
         except OSError:
             pass  # some network file systems have no locks
         self.size = os.fstat(self._descriptor).st_size
@@ -241,12 +246,12 @@ class PartFile:
         status = os.statvfs(self.path.parent)
         free, missing = status.f_bavail * status.f_frsize, size_bytes - self.size
         if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems do not say
-            raise _failed(self.path.parent, f"has {human_bytes(free)} free, and {human_bytes(missing)} are needed", _FULL)
+            raise _failed(
+                self.path.parent, f"has {human_bytes(free)} free, but the backup needs {human_bytes(missing)}", _FULL
+            )
 
     def append(self, data: bytes) -> None:
-        """Write it, and pass it to the disk in steps: a node on the same disk would wait while all
-        of it is synced at once.
-        """
+        """Append data, and flush it in steps. One large sync would stall a node on the same disk."""
         with self._written():
             view = memoryview(data)
             while view:
@@ -258,13 +263,13 @@ class PartFile:
                     _forget_cached(self._descriptor)
 
     def sync(self) -> None:
-        """Make it durable, and have later reads go to the disk."""
+        """Make the file durable, and make later reads go to the disk."""
         with self._written():
             sync(self._descriptor)
         _forget_cached(self._descriptor)
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield what it holds.
+        """Yield the contents of the file.
 
         Raises:
             OSError: The file system reports an error.

@@ -1,7 +1,7 @@
 """Compares the state machines of all nodes by their digests at one log entry.
 
-Idle nodes are at the same entry anyway. While writes go on, the leader appends an empty entry as a
-mark, and every node computes its digest there.
+Idle nodes are at the same entry anyway. While writes are in progress, the leader appends an empty entry
+as a marker, and every node computes its digest at that entry.
 
 Nodes that run different versions of an application may hold the same data in different forms, so
 a node can only differ from nodes with the same program.
@@ -25,7 +25,7 @@ from raftctl.session import Session
 from raftctl.text import node_list
 
 MARK_WAIT_S: Final = 30.0
-"""For the mark to be committed."""
+"""How long to wait for the marker entry to be committed."""
 WAIT_S_MAX: Final = 600.0
 """The longest wait that a node accepts."""
 ROUNDS_MAX: Final = 3
@@ -63,7 +63,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def differing(self) -> list[int]:
-        """The nodes whose digest is not that of most nodes with their program."""
+        """The nodes whose digest differs from that of most nodes that run the same program."""
         replies = {node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)}
 
         def usual(own: DigestReply) -> str:
@@ -74,7 +74,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def not_comparable(self) -> list[int]:
-        """The nodes that have another digest than most, which their other program can explain."""
+        """The nodes whose digest differs from the most common one, but which run a different program."""
         return [node for node, digest in self.digests.items() if digest != self.common and node not in self.differing]
 
     @property
@@ -107,7 +107,9 @@ def compare(session: Session, at: int | None) -> Comparison:
     members = observed.membership.members
     if observed.is_etcd and observed.membership.learners:
         members = sorted(observed.membership.voters)
-        session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd hashes no learner")
+        session.output.note(
+            f"{node_list(observed.membership.learners, 'is', 'are')} skipped, because etcd cannot hash the data of a learner"
+        )
     down: Answers = {node: CtlError("unreachable", f"node {node} {_why(observed, node)}") for node in observed.down}
     asked = [node for node in members if node not in down]
 
@@ -134,7 +136,7 @@ def compare(session: Session, at: int | None) -> Comparison:
     if index is None:
         raise CtlError(
             "not_observed",
-            "the nodes are at different log entries, and a mark cannot be written "
+            "the nodes are at different log entries, and a marker entry to compare at cannot be written "
             + ("in a dry run" if session.flags.dry_run else "without a leader"),
             hint=Advice("see their positions", Command("status")),
         )
@@ -142,7 +144,9 @@ def compare(session: Session, at: int | None) -> Comparison:
 
 
 def _damaged(session: Session, observed: Observation, answers: Answers) -> list[int]:
-    """Return the members that have the alarm of damage, or whose digest met a damaged row."""
+    """Return the members that report a damage alarm, or that found a damaged row while computing the
+    digest.
+    """
     codes = {node: reply.code for node, reply in answers.items() if isinstance(reply, CtlError)}
     if "fatal" in codes.values():  # the node knows whether that was a failed read of its data
         observed = session.client.observe()
@@ -153,7 +157,9 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
 def _to_rebuild(observed: Observation, node: int) -> Hint:
     if observed.membership.voters == (node,):
         return Advice(
-            "it is the only voter", "on its machine this shows the steps", EngineCommand("inspect", config="node.toml")
+            "it is the only voter",
+            "to see the recovery steps, run on its machine",
+            EngineCommand("inspect", config="node.toml"),
         )
     return workable(observed, Advice("rebuild it with", Command("rejoin-node", node)))
 
@@ -161,7 +167,7 @@ def _to_rebuild(observed: Observation, node: int) -> Hint:
 def _why(observed: Observation, node: int) -> str:
     report = observed.report(node)
     if report is not None and report.is_unknown and report.error is not None:
-        return f"is unknown: {report.error.detail}"
+        return f"was not polled: {report.error.detail}"
     return "does not answer, or its engine is stopped"
 
 
@@ -170,7 +176,9 @@ def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
 
 
 def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
-    """Return whether the nodes stand at one entry. Otherwise each would read all its data in vain."""
+    """Return whether the nodes are all at the same entry. If not, computing their digests would be
+    wasted.
+    """
     statuses = [status for status in observed.statuses if status.node_id in nodes]
     return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
 
@@ -189,7 +197,11 @@ def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answe
 
 
 def check_allowed(answers: Answers) -> None:
-    """Raises: CtlError: no node returned a digest, because this client may not ask for it."""
+    """Check that the caller may ask for digests.
+
+    Raises:
+        CtlError: Every node denied access.
+    """
     errors = [reply for reply in answers.values() if isinstance(reply, CtlError) and reply.exit_code is ExitCode.AUTH]
     if errors and len(errors) == len(answers):
         raise errors[0]
@@ -215,8 +227,8 @@ def _is_lost(reply: DigestReply | CtlError) -> bool:
 
 
 def comparison_data(verdict: Comparison) -> dict[str, Any]:
-    """Return the JSON data. `equal`: among the nodes that answered; null if none did, or if
-    other programs leave it open.
+    """Return the JSON data. `equal` is about the nodes that answered. It is null if none answered, or
+    if the nodes run different programs.
     """
     return {
         "cluster": verdict.cluster,
@@ -245,7 +257,7 @@ def view_of(verdict: Comparison) -> list[Part]:
         if isinstance(reply, CtlError):
             rows.append([str(node), "-", "-", Cell(reply.message, Tone.WARN)])
         elif node in verdict.not_comparable:
-            rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.WARN), "runs another program"])
+            rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.WARN), "runs a different version"])
         else:
             differs = node in verdict.differing
             rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
@@ -256,7 +268,9 @@ def view_of(verdict: Comparison) -> list[Part]:
     table = Table(columns, [row[: len(columns)] for row in rows])
     view: list[Part] = [table, "", Cell(*_sentence(verdict))]
     if verdict.differing:
-        view.append(Labelled("  ", Advice("rebuild it with", Command("rejoin-node", verdict.differing[0]))))
+        view.append(
+            Labelled("  ", Advice(f"to rebuild node {verdict.differing[0]}", Command("rejoin-node", verdict.differing[0])))
+        )
     elif verdict.not_comparable:
         view.append(Labelled("  ", Advice("once all nodes run the same version", Command("verify digest"))))
     for node, fix in verdict.damaged.items():
@@ -270,11 +284,14 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
         return f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
     if verdict.not_comparable:
         runs = node_list(verdict.not_comparable, "runs", "run")
-        return f"NOT COMPARABLE at {place}: {runs} another version of the application, which is no sign of damage", Tone.WARN
+        return (
+            f"NOT COMPARABLE at {place}: {runs} a different version of the application; this does not mean that data is damaged",
+            Tone.WARN,
+        )
     if verdict.missing:
         known = list(verdict.digests)
         have = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"
         if len(known) < 2:
             have = f"only node {known[0]} returned a digest" if known else "no node returned a digest"
-        return have + (f"; {node_list(verdict.unknown, 'is', 'are')} unknown" if verdict.unknown else ""), Tone.WARN
+        return have + (f"; {node_list(verdict.unknown)} could not be checked" if verdict.unknown else ""), Tone.WARN
     return f"equal on all {len(verdict.digests)} nodes at {place}", Tone.GOOD

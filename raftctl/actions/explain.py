@@ -42,7 +42,9 @@ def _meaning(observed: Observation, action: Action) -> Meaning:
         case requests.Elect(pre_vote):
             return _elect(observed, action.node or 0, pre_vote=pre_vote)
         case requests.Heartbeat():
-            return Meaning(effect=["no entry is written and no term changes; a deposed leader learns that it was deposed"])
+            return Meaning(
+                effect=["no entry is written, and no term changes", "a deposed leader learns that it was replaced"]
+            )
         case requests.Snapshot():
             return _snapshot(observed, action.node or 0)
         case requests.PurgeLog(upto):
@@ -106,12 +108,16 @@ def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requeste
 def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     leader = observed.leader
     disturbs = leader is not None and leader.node_id != node
-    won = "nothing changes unless a quorum would vote for the node" if pre_vote else "the term rises even if the node loses"
+    won = (
+        "nothing changes unless a quorum would vote for the node"
+        if pre_vote
+        else "the term increases even if the node loses"
+    )
     pause = "writes pause for about one election" if disturbs else ""
     back = Command("transfer-leader", to=leader.node_id) if leader is not None and disturbs else ""
     return Meaning(
         effect=[won, *([pause] if pause else [])],
-        cases=_loss(observed, node, f"if node {node} fails as soon as it leads"),
+        cases=_loss(observed, node, f"if node {node} fails right after it wins"),
         without=[node],
         undo=back,
     )
@@ -119,12 +125,12 @@ def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
 
 def _snapshot(observed: Observation, node: int) -> Meaning:
     status = observed.status(node)
-    size = _state_bytes(status)
+    size = status.data_bytes if status is not None else None
     free = status.free_bytes if status is not None else None
     room = f" ({human_bytes(free)} free)" if free is not None else ""
     text = f"at least {human_bytes(size)}" if size is not None else "the whole state machine"
     return Meaning(
-        effect=[f"{text} is written to the disk of node {node}{room}; nothing is sent and no log entry is deleted"],
+        effect=[f"node {node} writes {text} to its disk{room}", "no data is sent, and no log entry is deleted"],
         cases=_loss(observed, node, f"if the disk of node {node} fills up and the node fails"),
         without=[node],
     )
@@ -137,7 +143,7 @@ def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
     to_send = [full_transfer(observed, one, "it still needs deleted entries, so it gets a snapshot") for one in behind]
     effect = ["no applied data is lost; nodes that still need these entries will receive a snapshot"]
     if behind:
-        effect.append(f"{node_list(behind, 'is no usable copy', 'are no usable copies')} before installing the snapshot")
+        effect.append(f"{node_list(behind)} cannot acknowledge writes until the snapshot is installed")
     return Meaning(
         effect=effect,
         cases=[Case(f"if {node_list(behind)} cannot get a snapshot", quorum.count(observed, without=behind))]
@@ -158,7 +164,7 @@ def _transfer_leader(observed: Observation, to: int) -> Meaning:
     )
     return Meaning(
         effect=[serves] if serves else [],
-        cases=_loss(observed, to, f"if node {to} fails as soon as it leads"),
+        cases=_loss(observed, to, f"if node {to} fails right after it takes over"),
         without=[to],
         data_to_send=_lagging(observed, [to]),
         undo=Command("transfer-leader", to=leader.node_id) if leader is not None and leader.node_id != to else "",
@@ -171,11 +177,11 @@ def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meanin
     committed, others = quorum.holders(observed, without=[to])
     needed = quorum.holders_needed(observed)
     enough = len(others) >= needed
-    held = f"entry {committed}, the last committed one, is also on the disks of {node_list(others)}"
+    held = f"the last committed entry, {committed}, is also stored on {node_list(others)}"
     verdict = (
-        f"that is enough: every quorum includes one of {needed} nodes"
+        "that is enough, because every quorum includes at least one of these nodes"
         if enough
-        else f"that is {len(others)} of {needed} nodes needed for every quorum to include one: a second failure could lose the entry"
+        else f"that is not enough: only {len(others)} of the {needed} copies needed exist, so a second failure could lose the entry"
     )
     return Meaning(
         effect=[held, verdict],
@@ -191,7 +197,7 @@ def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meanin
 
 def _add_learner(observed: Observation, node: int | str) -> Meaning:
     return Meaning(
-        effect=["a learner is not part of any quorum; its failure has no effect"],
+        effect=["a learner is not part of any quorum, so its failure does not affect writes"],
         data_to_send=[full_transfer(observed, node, "it starts empty")],
         undo=Command("member remove", node),
     )
@@ -201,7 +207,7 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
     voters = sorted(action.voters or ())
     before = set(observed.membership.voters)
     if before == set(voters):
-        return Meaning(effect=["no quorum changes"])
+        return Meaning(effect=["the quorum does not change"])
     fails = quorum.next_to_fail(observed, voters=voters)
     both = f"old and new voters {{{','.join(map(str, voters))}}} must both agree"
     cases = [
@@ -229,25 +235,21 @@ def _loss(observed: Observation, node: int, when: str) -> list[Case]:
 
 
 def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
-    """One node away, and the worst additional failure."""
-    cases = [Case(when, quorum.count(observed, without=[node]))]
+    """Return the cases that one node is down, and that the worst additional failure happens too."""
+    cases = _loss(observed, node, when)
     second = quorum.next_to_fail(observed, without=[node])
     if second is not None:
         cases.append(Case(f"if node {second} also fails", quorum.count(observed, without=[node, second])))
     return cases
 
 
-def _state_bytes(status: NodeStatus | None) -> int | None:
-    return status.data_bytes if status is not None else None
-
-
 def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSend:
-    """The whole state machine, and the entries after its snapshot."""
+    """Return the size of a full transfer: the state machine, and the entries after its snapshot."""
     leader = observed.leader
     if leader is not None and leader.etcd is not None:  # it sends its whole database
         return DataToSend(node, None, leader.etcd.size_bytes, why)
     entries = index_of(leader.last_log) - index_of(leader.snapshot) if leader is not None else None
-    return DataToSend(node, entries, _state_bytes(leader), why)
+    return DataToSend(node, entries, leader.data_bytes if leader is not None else None, why)
 
 
 def _lagging(observed: Observation, nodes: Sequence[int]) -> list[DataToSend]:

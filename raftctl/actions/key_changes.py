@@ -1,5 +1,7 @@
-"""Changes to many keys: kept in a temporary file while they are planned, then written in batches, each
-only if its key still has the revision that the plan saw.
+"""Changes to many keys.
+
+The changes are kept in a temporary file while they are planned, and are then written in batches. A key
+is changed only if it still has the revision that the plan saw.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from raftctl.session import Session
 from raftctl.text import counted, printable
 
 OWN_PREFIX: Final = b"raftctl/"
-"""The lock of the runbooks and the like: never exported, imported, restored or deleted in bulk."""
+"""The prefix of raftctl's own keys, such as the runbook lock. Bulk commands never touch these keys."""
 NAMES_MAX: Final = 10_000
 """The number of keys of each kind that are named in JSON."""
 _NAMES_IN_TEXT: Final = 5
@@ -30,13 +32,13 @@ _LENGTH_BYTES: Final = 4
 _BATCH_KEYS_MAX: Final = 2000
 """A write takes two operations, and a request at most 4,096."""
 _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
-"""Of JSON; an endpoint takes 1 MiB."""
+"""The size of a batch as JSON. An endpoint accepts 1 MiB."""
 _PER_KEY_BYTES: Final = 160
 
 
 class Change(NamedTuple):
-    """A change to one key. `value` None: delete it. `revision` None: the cluster
-    does not have it. `saved`: its revision in a backup.
+    """A change to one key. `value` is None for a deletion, and `revision` is None if the cluster does
+    not have the key. `saved` is the revision of the key in a backup.
     """
 
     key: bytes
@@ -64,7 +66,9 @@ class Keys:
             self.names.append(key.decode("utf-8", "backslashreplace"))
 
     def line(self, what: str) -> str:
-        """Return `7 keys WHAT: a, b, c, d, e and 2 more, up to g`. The last one shows how far a prefix reaches."""
+        """Return `7 keys WHAT: a, b, c, d, e and 2 more, up to g`. The last key shows how far a prefix
+        reaches.
+        """
         last = printable(self._last.decode("utf-8", "backslashreplace"))
         more = f" and {self.count - _NAMES_IN_TEXT:,} more, up to {last}" if self.count > _NAMES_IN_TEXT else ""
         return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
@@ -116,8 +120,8 @@ def key_progress(session: Session, title: str, total: int) -> ProgressBar:
 
 
 class KeyWriter:
-    """Carries out changes, and counts those that were acknowledged. `raced`: the keys that were
-    skipped, as a client has changed them since the plan.
+    """Carries out changes, and counts the acknowledged ones. `raced` has the keys that were skipped
+    because a client changed them after the plan was made.
     """
 
     def __init__(self, session: Session) -> None:
@@ -131,11 +135,11 @@ class KeyWriter:
 
         Args:
             changes: Those of an approved plan.
-            command: Describes the whole in the history of the cluster.
+            command: Describes the operation in the history of the cluster.
             participle: What is done to the keys, as in "12 keys are restored".
 
         Raises:
-            CtlError: What was done until then stays done; the message says how much that is.
+            CtlError: A batch failed. Earlier batches stay written, and the message counts their keys.
         """
         session = self._session
         session.changes.command = command
@@ -151,9 +155,9 @@ class KeyWriter:
             if isinstance(error, CtlError):
                 error.message += f"; {progress}"
                 if error.is_transient:
-                    error.add_hint("repeat the command when the cluster takes writes: it does the rest")
+                    error.add_hint("to finish the rest, repeat the command when the cluster takes writes")
                 elif self.written + self.deleted:
-                    error.add_hint("once the cause is removed, repeat the command: it does the rest")
+                    error.add_hint("to finish the rest, fix the cause and repeat the command")
                 error.measured |= {"written": self.written, "deleted": self.deleted}
             else:
                 session.output.note(progress)

@@ -4,8 +4,8 @@ A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the
 first and the last line of an export, so that a cut export can be noticed. To any reader of JSON they are
 white space, so programs and earlier versions of raftctl see only the keys.
 
-A file is read to its end before any of it is used. SQLite sorts it in a temporary file, so it may be a pipe, and larger than memory.
-Described in docs/internals/formats.md.
+A file is read to its end before any of it is used. SQLite sorts the lines in a temporary file, so the
+input may be a pipe, and may be larger than memory. The format is described in docs/internals/formats.md.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ LINE_CHARACTERS_MAX: Final = 8 * VALUE_BYTES_MAX
 _FIRST: Final = 1
 _LAST: Final = 2
 """The number of tabs in the first and the last line of an export. An only line has their sum."""
-_FORM: Final = """each line is one object, as {"key": "a", "value": "text"}; for an array: jq -c '.[]' FILE"""
+_FORM: Final = (
+    """each line must be one object, such as {"key": "a", "value": "text"}; to convert an array: jq -c '.[]' FILE"""
+)
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -125,7 +127,7 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
             if not database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount:
                 first, other = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
                 if other != value:
-                    raise _wrong(name, number, f"line {first} has the same key with another value", "remove one of them")
+                    raise _wrong(name, number, f"line {first} has the same key with a different value", "remove one of them")
         yield from database.execute("SELECT key, value FROM lines ORDER BY key")
     except sqlite3.OperationalError as error:
         raise no_room(error) from error
@@ -151,12 +153,12 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
 
 def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[bytes, bytes]:
     if len(text) > LINE_CHARACTERS_MAX:
-        raise _wrong(name, number, f"it has more than {LINE_CHARACTERS_MAX:,} characters")
+        raise _wrong(name, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
     try:
         line = _decode(text.removeprefix("\ufeff"))  # files may have been joined
     except UnicodeError as error:
         hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
-        raise _wrong(name, number, "it is not UTF-8", hint) from error
+        raise _wrong(name, number, "the line is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(name, number, str(error)) from error
     line = line.data or line
@@ -168,10 +170,10 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
     key = line.key.encode() if line.key_base64 is None and line.key is not None else line.key_base64
     value = line.value.encode() if line.value_base64 is None and line.value is not None else line.value_base64
     if key is None or value is None:
-        raise _wrong(name, number, "it needs key or key_base64, and value or value_base64")
+        raise _wrong(name, number, "the line needs key or key_base64, and value or value_base64")
     if not 1 <= len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
-        limits = f"a key has 1 to {KEY_BYTES_MAX:,} bytes, a value at most {VALUE_BYTES_MAX:,}"
-        raise _wrong(name, number, f"the key has {len(key):,} bytes, the value {len(value):,}", limits)
+        limits = f"a key may have 1 to {KEY_BYTES_MAX:,} bytes, and a value at most {VALUE_BYTES_MAX:,} bytes"
+        raise _wrong(name, number, f"the key has {len(key):,} bytes, and the value has {len(value):,} bytes", limits)
     return key, value
 
 

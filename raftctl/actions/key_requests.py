@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from raftctl.advice import Advice, Command
 from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
-from raftctl.cluster.models import KeyPage
+from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
 
@@ -21,7 +21,7 @@ PAGE_KEYS = 20_000
 """The most that an endpoint returns."""
 _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
-_NODES_RUNNING = Advice("are the nodes running? see", Command("status"))
+_NODES_RUNNING = Advice("check that the nodes are running", Command("status"))
 _RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
 """Refusals of a node that is being restarted, while the others elect a leader."""
 
@@ -76,14 +76,15 @@ def pages(
     consistency: str = "linearizable",
     ahead: bool = False,
 ) -> Iterator[KeyPage]:
-    """Yield the keys with a prefix in order, each page within `--timeout` and of a moment of its own.
+    """Yield the keys with a prefix in order. Each page is a separate read, with a `--timeout` of its
+    own.
 
     Args:
         content: As in `EngineClient.kv_list`.
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
-        ahead: Ask for the next page while the caller works on this one, and leaves the client alone.
+        ahead: Prefetch the next page. The caller must not use the client while it handles a page.
     """
 
     def read(after: bytes | None, size: int, result: Future[KeyPage]) -> None:
@@ -108,6 +109,20 @@ def pages(
         after, limit = page.next, limit and limit - len(page.rows or page.keys)
     if page is not None:
         yield page
+
+
+def read_key(session: Session, key: bytes, consistency: str = "linearizable") -> Value | None:
+    """Return the value and revision of a key, or None if there is no such key.
+
+    Raises:
+        CtlError: The cluster gave no answer within `--timeout`.
+    """
+    try:
+        return until_decided(session, partial(session.client.kv_get, key, consistency=consistency))
+    except CtlError as error:
+        if error.code != "key_not_found":
+            raise
+        return None
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

@@ -16,6 +16,7 @@ from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint
 from raftctl.checks.findings import Finding, Verdict, finding
+from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
@@ -30,7 +31,8 @@ from raftctl.text import are, by_count, counted, node_list
 
 
 def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
-    """Poll the nodes for a plan; again for a moment, while the last change has not reached them all.
+    """Poll the nodes for a plan. Retry briefly while the last membership change has not reached them
+    all.
 
     Raises:
         CtlError: No node answers.
@@ -47,15 +49,20 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
     membership = observed.membership
     known = node in membership.members
     same = known and membership.nodes.get(node) == address
-    measured = f"it is a {observed.role(node)}" + ("" if same or not known else f" at {_at(membership, node)}")
+    measured = f"node {node} is already a {observed.role(node)}" + (
+        "" if same or not known else f" at {_at(membership, node)}"
+    )
     rule = finding(
-        "not-a-member", not known or same, measured if known else "it is not a member", f"node {node} is not a member yet"
+        "not-a-member",
+        not known or same,
+        measured if known else f"node {node} is not a member",
+        f"node {node} is not a member yet",
     )
     action = _change(
         session,
         observed,
         name="add_learner",
-        what=f"adding node {node} to cluster {observed.cluster} as a learner",
+        what=f"add node {node} to cluster {observed.cluster} as a learner",
         requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
         rules=[rule],
@@ -64,7 +71,9 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         done=f"node {node} is a member and has caught up",
         more=[
             Advice(
-                f"node {node} ({address.raft}) receives all data and does not vote", "next", Command("member promote", node)
+                f"node {node} ({address.raft}) receives all data and does not vote",
+                "to make it a voter afterwards",
+                Command("member promote", node),
             )
         ],
     )
@@ -83,26 +92,26 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
     if as_voters:
         findings += [_quorum("quorum-before", observed, before), *_even(after)]
-    then = "votes once it has caught up" if as_voters else "does not vote"
+    then = "becomes a voter once it has caught up" if as_voters else "does not vote"
     new = {node: address for node, address in members.items() if node not in before}
     return replace(
         actions[0],
         tier=actions[0].tier if new else Tier.MILD,
-        what=f"adding {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
+        what=f"add {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
         f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
         findings=findings,
         steps=[
             f"before: {_words(count(observed, voters=before))}",
             f"after:  {_words(count(observed, voters=after, joining=after - {*before}))}",
             *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()),
-            *(f"node {node} is a voter already" for node in members if node not in new),
+            *(f"node {node} is already a voter" for node in members if node not in new),
         ],
         details={"members": [action.requested for action in actions], "voters": sorted(after)},
     )
 
 
 def set_address(session: Session, observed: Observation, node: int, address: Address) -> Action:
-    """Change where the others find a member."""
+    """Change the addresses at which the other nodes reach a member."""
     leader_of(session, observed)
     check_member(observed, node)
     rules = []
@@ -113,8 +122,10 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
                 "quorum-without-target",
                 has_quorum_without(observed, node),
                 f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}",
-                "a quorum until it does",
-                hint="is the address right? If writes may stop until the node has moved: --override quorum-without-target",
+                "a quorum without that node",
+                hint=Advice(
+                    "check the address", "if writes may stop until the node has moved, add --override quorum-without-target"
+                ),
                 overridable=True,
             )
         ]
@@ -122,14 +133,14 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         session,
         observed,
         name="set_address",
-        what=f"changing the addresses of node {node} of cluster {observed.cluster}",
+        what=f"change the addresses of node {node} of cluster {observed.cluster}",
         requested=requests.SetAddress(node, address.raft, address.management),
         voters=observed.membership.voters,
         rules=rules,
         send=lambda expect: session.engine.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
         done=f"node {node} has the addresses {address.raft} and {address.management}",
-        more=[f"node {node} has {_at(observed.membership, node)} now; it must listen on the new addresses"],
+        more=[f"node {node} has {_at(observed.membership, node)} now", "the node must listen on the new addresses"],
     )
 
 
@@ -174,7 +185,7 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
         session,
         observed,
         name="remove_member",
-        what=f"removing node {node} from cluster {observed.cluster}",
+        what=f"remove node {node} from cluster {observed.cluster}",
         requested=requests.RemoveMember(node),
         voters={*membership.voters} - {node},
         rules=[],
@@ -183,20 +194,23 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
         done=f"node {node} is no longer a member",
         more=[
             *_handover(observed, node),
-            f"afterwards stop the process of node {node}, and keep its data directory until you are sure that you do not need it",
+            f"afterwards, stop the process of node {node}",
+            "keep its data directory until you are sure that you do not need it",
         ],
     )
 
 
 def remove_all(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
-    """Return the plan of several removals, judged by the voters that are left at the end. It is not sent itself."""
+    """Return the plan of several removals, checked against the voters that remain. This action is only
+    confirmed; each removal is sent separately.
+    """
     first, *_others = [remove(session, observed, node) for node in nodes]
     voters = {*observed.membership.voters} - {*nodes}
     whole = _change(
         session,
         observed,
         name=first.name,
-        what=f"removing {node_list(sorted(nodes))} from cluster {observed.cluster}",
+        what=f"remove {node_list(sorted(nodes))} from cluster {observed.cluster}",
         requested=first.requested,
         voters=voters,
         rules=[],
@@ -205,7 +219,7 @@ def remove_all(session: Session, observed: Observation, nodes: Sequence[int]) ->
         done="",
         more=[
             *_handover(observed, nodes[-1]),
-            "afterwards stop their processes, and keep their data directories for a while",
+            "afterwards, stop the processes of these nodes, and keep their data directories for a while",
         ],
     )
     return replace(whole, details={"members": sorted(nodes), "voters": sorted(voters)})
@@ -226,7 +240,7 @@ def _of_voters(
         session,
         observed,
         name="change_voters",
-        what=f"{'demoting' if retain else 'promoting'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
+        what=f"{'demote' if retain else 'promote'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
         requested=requests.ChangeVoters(sorted(voters), retain),
         voters=voters,
         rules=rules,
@@ -288,13 +302,13 @@ def _expectation(leader: NodeStatus | None) -> Expect | None:
 
 def _words(numbers: Count) -> str:
     tolerance = numbers.failure_tolerance
-    spare = f"{tolerance} more may fail" if tolerance > 0 else "no more may fail" if tolerance == 0 else "no quorum"
-    return f"{counted(numbers.voters, 'voter')}, {numbers.needed} needed; {spare}"
+    spare = tolerates(tolerance) if tolerance >= 0 else "no quorum is up"
+    return f"{counted(numbers.voters, 'voter')} ({numbers.needed} needed), {spare}"
 
 
 def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Finding:
-    """During the change both voter sets must agree; without a quorum in each it can neither finish
-    nor be undone.
+    """Check that a quorum of `voters` is up. Without a quorum in both the old and the new voter set, a
+    change can neither finish nor be rolled back.
     """
     if not voters:
         return finding(rule, False, "no voter remains", "at least one voter")
@@ -306,12 +320,12 @@ def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Findin
 def _even(voters: Collection[int]) -> list[Finding]:
     if len(voters) % 2 or not voters:
         return []
-    measured = f"{len(voters)} voters tolerate as many failures as {len(voters) - 1}"
+    measured = f"{len(voters)} voters tolerate no more failures than {len(voters) - 1}"
     return [Finding(rule="odd-voters", verdict=Verdict.WARN, measured=measured, threshold="an odd number of voters")]
 
 
 def _caught_up(observed: Observation, node: int) -> str | None:
-    """Return what is missing, None if the node has caught up."""
+    """Return why a node has not caught up, or None if it has."""
     if observed.has_caught_up(node, LAG_MAX):
         return None
     if (replication := observed.replication(node)) is None:
@@ -320,7 +334,11 @@ def _caught_up(observed: Observation, node: int) -> str | None:
 
 
 def _handover(observed: Observation, node: int) -> list[str]:
-    return [f"node {node} leads; it hands over leadership once the change is committed"] if observed.leads(node) else []
+    return (
+        [f"node {node} is the leader, and hands over leadership once the change is committed"]
+        if observed.leads(node)
+        else []
+    )
 
 
 def _at(membership: Membership, node: int) -> str:

@@ -1,7 +1,7 @@
-"""Plans a new cluster that begins with a backup, and uploads the backup to its first node.
+"""Plans a new cluster that starts from a backup, and uploads the backup to its first node.
 
-The node says how much it has, so an upload that was cut off goes on; once the cluster has begun, it
-only says so.
+The node reports how many bytes it has received, so an interrupted upload resumes. Once the cluster
+exists, the node only reports its cluster id.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
     """A new cluster from a backup.
 
     Attributes:
-        checksum: The end of the backup that was read; no other one is uploaded.
+        checksum: The checksum of the backup that was read. No other backup is uploaded.
         first: The node that gets the backup.
         cluster_id: The id that the cluster gets. It follows from backup and node, so a node that
             was emptied again meanwhile does not have it.
@@ -59,7 +59,7 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 
 
 def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -> RestorePlan:
-    """Read the backup, look at the nodes, and return the plan. The first member gets the backup.
+    """Read the backup, poll the nodes, and return the plan. The first member gets the backup.
 
     Raises:
         CtlError: The backup is damaged, or a node does not answer.
@@ -75,15 +75,15 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     memberships = [status.membership for status in statuses.values() if status.cluster_id == ids[first]]
     voters = max(memberships, key=lambda membership: membership.order).voters if memberships else ()
     cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first, *voters})
-    doing, how = ("completing", "begun with") if begun else ("beginning", "with")
+    doing = "finish restoring" if begun else "create"
     findings = member_rules(members, statuses, ids[first], file)
     signs = SignsOfLife() if begun else _neighbours(session, summary, members)
     findings.append(no_living_cluster(members, signs, ids[first], session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
-    upload = f"restore nothing: node {first} began with this backup earlier" if begun else f"send it to node {first}"
+    upload = f"skip the upload: node {first} already has this backup" if begun else f"send the backup to node {first}"
     return RestorePlan(
         name="restore",
-        what=f"{doing} cluster {cluster} on {node_list(sorted(members))} {how} a backup of {printable(summary.about.cluster)}",
+        what=f"{doing} cluster {cluster} on {node_list(sorted(members))} from a backup of {printable(summary.about.cluster)}",
         cluster=statuses[first].cluster,
         tier=Tier.MODERATE,
         findings=findings,
@@ -112,7 +112,9 @@ def choose_context(session: Session, urls: Sequence[str]) -> None:
         if {host_and_port(endpoint_url(url)) for url in urls} & set(map(host_and_port, settings.endpoints_or_none)):
             return
         name = for_shell(settings.context_name or "")
-        session.output.note(f"context {name} is not used, as it has none of these nodes; -c {name} uses its credentials")
+        session.output.note(
+            f"context {name} is not used, because it has none of these nodes; to use its credentials, add -c {name}"
+        )
     session.override_flags(endpoint=session.flags.endpoint or tuple(urls))
 
 
@@ -121,8 +123,10 @@ def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bo
 
 
 def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, NodeStatus]:
-    """Return the status at the address of each member. A node that does not answer may have been
-    started a moment ago, and gets some time; one that rejects the credentials does not.
+    """Return the status at the address of each member.
+
+    An unreachable node may still be starting, so it is polled again for a while. A node that rejects
+    the credentials is not.
     """
     urls = [address.management for address in members.values()]
     client, starting = session.engine_at(urls), session.deadline.within(STARTED_WITHIN_S)
@@ -144,7 +148,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
         where = listed(members[node].management for node in silent)
         if starting.is_over or not session.deadline.again(every_s=0.5):
             message = f"{node_list(silent, 'does', 'do')} not answer at {where}; nothing was changed"
-            raise CtlError("unreachable", message, hint="start it, empty")
+            raise CtlError("unreachable", message, hint="start each node with an empty data directory")
         if not is_noted:
             session.output.note(f"waiting up to {starting.seconds:g} s for {where}")
             is_noted = True
@@ -165,9 +169,10 @@ def may_be_starting(error: CtlError) -> bool:
 
 
 def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:
-    """Return what runs beside the members, in the backup's cluster and in that of the context.
+    """Return which other nodes still run in the backup's cluster and in the context's cluster.
 
-    A cluster without an address in common with them is not asked: this is a rehearsal.
+    A cluster that shares no address with the members is not polled, because the restore is then a
+    rehearsal.
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
     of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
@@ -175,13 +180,17 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
 
 
 def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
-    """Return whether empty nodes may form a cluster. They do not know that they were members of one."""
+    """Return whether empty nodes may form a cluster. An empty node does not know if it once was a
+    member.
+    """
     return no_living_cluster(members, _signs_beside(session, members), "", session.settings.context_name)
 
 
 def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
-    """Return what runs at the other addresses of the clusters that share one with the members: these,
-    and those that a context has reached. Remembered addresses may have other uses by now.
+    """Return what runs at the other addresses of each cluster that shares an address with the members.
+
+    The candidates are `clusters`, and every cluster that a context has reached. A remembered address
+    may have another use by now.
     """
     around = [address for known in clusters if _overlap(known, members) for address in known]
     reached = [[Address(management=url) for url in urls] for urls in known_members()]
@@ -210,15 +219,13 @@ class BackupUpload:
             with self._file.open("rb") as file:
                 cluster_id = self._send(file)
             if cluster_id != self._plan.cluster_id:
-                message = (
-                    f"node {self._node} was emptied again meanwhile, and began cluster {cluster_id[:8]} with the backup"
-                )
-                raise CtlError("precondition_failed", message, hint="repeat this command to go on with it")
+                message = f"node {self._node} was emptied again during the restore, and then created cluster {cluster_id[:8]} from the backup"
+                raise CtlError("precondition_failed", message, hint="repeat this command to continue with that cluster")
         observed = self._session.observe()
         while observed.leader is None:
             if not self._session.deadline.again():
                 raise CtlError(
-                    "not_observed", f"node {self._node} has the backup, but does not lead yet", hint=see("status")
+                    "not_observed", f"node {self._node} has the backup, but is not the leader yet", hint=see("status")
                 )
             observed = self._session.observe(last=observed)
         self._session.changes.seen()
@@ -243,7 +250,9 @@ class BackupUpload:
                 data = file.read(_PART_BYTES)
 
     def _part(self, checksum: bytes, size: int, offset: int, data: bytes) -> NewClusterReply:
-        """Send a part, again while the node does not answer: it knows what it has."""
+        """Send a part, and retry while the node is unreachable. That is safe, as the node knows what it
+        has received.
+        """
         is_last = offset + len(data) == size
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Asks all nodes for a report, and says why some of them gave none."""
+"""Asks all nodes for a report, and says why some nodes gave none."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ class Reports(Generic[T]):
 
     Attributes:
         found: By node.
-        missing: A sentence for every other node. Silent endpoints of former members are left out.
+        missing: A sentence for every other node. Unreachable endpoints of former members are left out.
     """
 
     def __init__(self, observed: Observation, what: str, ask: Callable[[Sequence[int]], Mapping[int, T | CtlError]]) -> None:
         self.found: dict[int, T] = {}
         self.missing = [
-            f"no {what} of {f'node {node.node_id}' if node.node_id else node.management}, which {node.silence}"
+            f"no {what} from {f'node {node.node_id}' if node.node_id else node.management}, which {node.silence}"
             for node in observed.nodes
             if node.status is None and (node.node_id or not observed.knows_members)
         ]
@@ -36,10 +36,12 @@ class Reports(Generic[T]):
             if not isinstance(reply, CtlError):
                 self.found[node] = reply
             elif reply.code == "not_found":
-                self.missing.append(f"no {what} of node {node}, as its version {versions[node]} does not report it")
+                self.missing.append(
+                    f"no {what} from node {node}, because version {versions[node]} does not support this request"
+                )
             else:
                 self._error = reply
-                self.missing.append(f"no {what} of node {node}: {reply.message}")
+                self.missing.append(f"no {what} from node {node}: {reply.message}")
 
     def require_any(self, session: Session) -> None:
         """Warn of the missing reports.

@@ -89,7 +89,7 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
         CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
     """
     for one in left_out:
-        session.output.warn(f"{one.why}, and is left out", "once it runs", one.later)
+        session.output.warn(f"{one.why}, and is skipped", "once it is back", one.later)
     if session.explains:
         explain_actions(session, _judged(session, actions))
         return
@@ -132,7 +132,8 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask once for all plans; they are of the same kind."""
     first = max(plans, key=lambda plan: list(Tier).index(plan.tier))
     findings = [item for plan in plans for item in plan.findings]
-    question = first.what if len(plans) == 1 else f"{first.what}, and the same for {len(plans) - 1} more"
+    others = [plan.node or 0 for plan in plans if plan is not first]
+    question = f"{first.what}, and do the same on {node_list(others)}" if others else first.what
     asks = first.tier is not Tier.MILD and not session.flags.yes
     if asks:
         session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
@@ -151,10 +152,14 @@ def show_rules(session: Session, findings: Sequence[Finding]) -> None:
 
 
 def by_default(session: Session, observed: Observation, chosen: int) -> int:
-    """Return the node for a command without `--node`; say so unless the one endpoint is its address."""
+    """Return the node for a command without `--node`. Warn if the only endpoint belongs to a different
+    node.
+    """
     endpoints, address = session.settings.endpoints, observed.membership.nodes.get(chosen)
     if len(endpoints) == 1 and address is not None and host_and_port(address.management) != host_and_port(endpoints[0]):
-        session.output.warn(f"this is for node {chosen}: an endpoint only leads to the cluster, --node N chooses the node")
+        session.output.warn(
+            f"this command acts on node {chosen}: --endpoint only finds the cluster, and --node N selects a node"
+        )
     return chosen
 
 
@@ -240,9 +245,9 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
     if left:
         raise CtlError(
             "not_observed",
-            f"{left[0].action.what}: {left[0].how}, but not observed within {session.timeout_s:g} s: "
-            f"{in_words(left[0].reply.detail) or 'no details'}{f'; last state: {last}' if last else ''}",
-            hint=Advice("it may still take effect", see("status")),
+            f"the request to {left[0].action.what} was {left[0].how}, but its effect was not observed within {session.timeout_s:g} s: "
+            f"{in_words(left[0].reply.detail) or 'no details'}{f' (last state: {last})' if last else ''}",
+            hint=Advice("the request may still take effect", see("status")),
         )
     session.changes.seen()
 
@@ -278,7 +283,7 @@ def _result_line(reply: ActionReply) -> str:
 
 
 def sentence(reply: ActionReply) -> str:
-    """Return the result as text; `changed` false is mentioned."""
+    """Return the result as text, and say so if nothing was changed."""
     text = _effect_text(reply) or printable(in_words(reply.detail)) or reply.action.replace("_", " ") + " done"
     return text if reply.changed or "already" in text else f"{text} (nothing to change)"
 

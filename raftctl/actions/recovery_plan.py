@@ -1,5 +1,5 @@
-"""Planning a recovery: read the reports, ask whether the lost nodes are really silent, show what is
-kept, write the plan.
+"""Plans a recovery: reads the reports, checks that the lost nodes are really down, shows which data is
+kept, and writes the plan.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from raft_engine.common.recovery_plan import EntryId, Lost, Member, RecoveryPlan
 from raft_engine.common.start_position import first_numbers
 from raftctl.actions.perform import warn_of
 from raftctl.actions.survey import survey
+from raftctl.advice import Advice
 from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import TO_REPORT, Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId
@@ -33,7 +34,7 @@ def plan_recovery(
     """Show the plan, and write it to the new file `to`.
 
     Raises:
-        CtlError: `refused`, a rule does not hold; usage.
+        CtlError: `refused`, a check failed; usage.
     """
     reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
@@ -41,7 +42,7 @@ def plan_recovery(
     signs = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
     findings = with_overrides(rules(choice, signs), session.flags.override)
     plan = make_plan(choice, time.time())
-    error = refusal(findings, f"a recovery of cluster {choice.cluster}")
+    error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
     written = to if error is None and not session.flags.dry_run else None
     if written is not None:
@@ -61,7 +62,7 @@ def plan_recovery(
 
 
 def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
-    """Return the plan, with numbers that the old cluster cannot have given."""
+    """Return the plan. Its term and index are higher than any that the old cluster can have used."""
     last = [report.last for report in choice.survivors]
     term, index = first_numbers(max(one.term for one in last), max(one.index for one in last), now_s)
     chosen = choice.chosen
@@ -90,7 +91,7 @@ def _entry(log_id: LogId) -> EntryId:
 
 
 def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
-    """Return the latest start that any survivor knows of each node."""
+    """Return the latest boot of each node that any survivor knows."""
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
         identity = report.identity
@@ -112,7 +113,7 @@ def _read(name: str) -> Report:
     except FileNotFoundError as error:
         raise CtlError("not_found_here", f"there is no file {name}", hint=TO_REPORT) from error
     except IsADirectoryError as error:
-        raise usage(f"{name} is a directory; name the report of its node", TO_REPORT) from error
+        raise usage(f"{name} is a directory, not a report", TO_REPORT) from error
     except OSError as error:
         raise usage(f"{name} cannot be read: {error.strerror}") from error
 
@@ -130,7 +131,8 @@ def _write(path: Path, data: bytes) -> None:
             os.fsync(file.fileno())
     except FileExistsError as error:
         raise usage(
-            f"{path} exists already", "name a new file, or remove it; two different plans must never be applied"
+            f"{path} already exists",
+            Advice("choose a new file name, or remove this file", "never apply two different plans"),
         ) from error
     except OSError as error:
         raise CtlError("output_failed", f"{path} cannot be written: {error.strerror}") from error

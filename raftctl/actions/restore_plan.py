@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator, Mapping
-from functools import partial
 from typing import Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys
-from raftctl.actions.key_requests import pages, until_decided
+from raftctl.actions.key_requests import pages, read_key
 from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
 from raftctl.errors import CtlError
@@ -52,7 +51,7 @@ class Request(NamedTuple):
 
 
 class Fate(enum.StrEnum):
-    """What happens to a key that differs. Only the first three change it."""
+    """What happens to a key that differs. Only the first three fates change the key."""
 
     ADDED = "added"
     REPLACED = "replaced"
@@ -64,7 +63,9 @@ class Fate(enum.StrEnum):
 
 
 class RestorePlan(Plan, frozen=True, kw_only=True):
-    """`changes`: all that may be done. `remarks`: the steps that say what is not done, and why."""
+    """`changes` has everything that may be written. `remarks` are the steps that say what is skipped,
+    and why.
+    """
 
     changes: Changes
     keys: Mapping[Fate, Keys]
@@ -135,7 +136,7 @@ class Planner:
         parts += [f"delete {counted(effect.deleted, 'key')}"] if effect.deleted else []
         return RestorePlan(
             name="restore_keys",
-            what=f"{' and '.join(parts)} in cluster {printable(cluster)}, as of {printable(about.taken_at)}",
+            what=f"{' and '.join(parts)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
             cluster=cluster,
             tier=effect.tier,
             findings=self._findings(),
@@ -173,8 +174,8 @@ class Planner:
             finding(
                 "disk-deletes",
                 not deleted,
-                f"{counted(deleted, 'key')} would be deleted only because a disk lacks them",
-                "a deletion that the disk's history shows",
+                f"{counted(deleted, 'key')} would be deleted only because this backup of a disk lacks them",
+                "only deletions that the disk's log records",
                 hint="use --after REVISION --deletions",
                 overridable=True,
             )
@@ -185,14 +186,14 @@ class Planner:
             return self._lines(
                 {
                     Fate.ADDED: "added",
-                    Fate.REPLACED: "written over a newer value (--missing keeps those)",
+                    Fate.REPLACED: "overwritten with an older value (--missing skips these)",
                     Fate.DELETED: "deleted",
                 }
             )
         return self._lines(
             {
-                Fate.ADDED: "added, which the cluster never had or has deleted since",
-                Fate.REPLACED: "written over an older value",
+                Fate.ADDED: "added (never in the cluster, or deleted there)",
+                Fate.REPLACED: "overwritten with a newer value",
                 Fate.DELETED: "deleted",
             }
         )
@@ -201,17 +202,17 @@ class Planner:
         is_replay = self._request.after is not None
         remarks: list[Hint] = [self._history.note] if self._history.note else []
         if not self._selected and not self._request.only:
-            remarks.append(Advice("the backup has none of the chosen keys", see("backup list", FILE)))
+            remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
         return remarks + self._lines(
             {
-                Fate.KEPT: "skipped, changed since the backup",
-                Fate.UNCONFIRMED: "skipped, not known to be committed (see --unconfirmed)",
-                Fate.ABANDONED: "left out, from entries that the recovery gave up",
-                Fate.LEFT: "deleted in the backup, left here (see --deletions)"
+                Fate.KEPT: "skipped (changed since the backup)",
+                Fate.UNCONFIRMED: "skipped (may never have been committed; see --unconfirmed)",
+                Fate.ABANDONED: "skipped (written by entries that the recovery discarded)",
+                Fate.LEFT: "kept (deleted in the backup; see --deletions)"
                 if is_replay
-                else "not in the backup, left here (see --delete-newer)",
+                else "kept (not in the backup; see --delete-newer)",
             }
         )
 
@@ -233,12 +234,7 @@ class Planner:
     def _present_by_name(self) -> Iterator[Row]:
         for key in sorted(self._request.only):
             self._session.deadline.restart()
-            try:
-                found = until_decided(self._session, partial(self._session.client.kv_get, key, consistency="linearizable"))
-            except CtlError as error:
-                if error.code != "key_not_found":
-                    raise
-            else:
+            if (found := read_key(self._session, key)) is not None:
                 yield Row(key, found.value, found.revision)
 
     def _present_below_prefix(self) -> Iterator[Row]:

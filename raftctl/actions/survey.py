@@ -1,7 +1,7 @@
 """Looks for nodes that still run, before a command treats their cluster as dead.
 
 A rejected token, a failed handshake and a paused process all look like a missing reply. An address
-is therefore silent only if it accepts no connection.
+therefore counts as down only if it accepts no connection.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunSummary
 from raftctl.actions import requests
@@ -37,8 +37,8 @@ UPTO_SNAPSHOT: Final = 0
 
 
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Action:
-    """Moderate with a pre-vote; severe without one while there is a leader, as it disturbs that
-    leader.
+    """Start an election. It is severe if it has no pre-vote and there is a leader, because it deposes
+    that leader.
     """
     status = reachable_status(observed, node)
     leader = observed.leader
@@ -47,9 +47,9 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
     tier = Tier.SEVERE if disturbs else Tier.MODERATE
     steps = [f"node {node} campaigns for a term above {observed.term}{'' if pre_vote else ', without a pre-vote'}"]
     if leader is not None and leads:
-        steps = [f"node {node} already leads term {leader.term}, and continues"]
+        steps = [f"node {node} already leads term {leader.term}, and stays the leader"]
     elif leader is not None:
-        fate = "will be deposed" if disturbs else "remains leader unless it is unreachable"
+        fate = "will be deposed" if disturbs else "stays the leader unless the others have lost contact with it"
         steps.append(f"node {leader.node_id} leads term {leader.term} and {fate}")
 
     def send() -> ActionReply:
@@ -76,7 +76,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
 
     return Action(
         name="elect",
-        what=f"an election by node {node} of cluster {observed.cluster}{'' if pre_vote else ' without pre-vote'}",
+        what=f"start an election on node {node} of cluster {observed.cluster}{'' if pre_vote else ' without a pre-vote'}",
         node=node,
         requested=requests.Elect(pre_vote),
         tier=Tier.MILD if leads else tier,
@@ -89,7 +89,9 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
 
 
 def _foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
-    """Spare the operator a question whose request would be refused. With `--yes` the node decides."""
+    """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the
+    node decides.
+    """
     return [] if session.flags.yes and not session.flags.dry_run else foreseen_refusals(observed, status, pre_vote=pre_vote)
 
 
@@ -109,7 +111,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
 
     return Action(
         name="heartbeat",
-        what=f"a heartbeat in cluster {observed.cluster}",
+        what=f"send a heartbeat in cluster {observed.cluster}",
         node=leader.node_id if leader is not None else None,
         requested=requests.Heartbeat(),
         tier=Tier.MILD,
@@ -137,7 +139,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
 
     return Action(
         name="snapshot",
-        what=f"a snapshot of node {node} of cluster {observed.cluster}",
+        what=f"take a snapshot on node {node} of cluster {observed.cluster}",
         node=node,
         requested=requests.Snapshot(),
         tier=Tier.MILD,
@@ -145,7 +147,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         send=lambda: session.engine.snapshot(node, wait_s=wait_s(session)),
         seen=seen,
         works=builds,
-        steps=[f"node {node} builds a snapshot of all applied entries, at present up to {applied}"],
+        steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
     )
 
 
@@ -159,8 +161,12 @@ def purge_log(
     everywhere: bool = False,
     snapshots: bool = False,
 ) -> Action:
-    """`upto` may be `UPTO_SNAPSHOT`. `everywhere`: the command is for all nodes, and so are its hints.
-    `snapshots`: the node takes a snapshot first if its present one ends too early.
+    """Purge the log of one node.
+
+    Args:
+        upto: The last entry to delete, or `UPTO_SNAPSHOT`.
+        everywhere: The command is for all nodes, and so are its hints.
+        snapshots: The node takes a snapshot first if its present snapshot ends too early.
     """
     status = reachable_status(observed, node)
     applied, first = index_of(status.applied), None
@@ -169,14 +175,16 @@ def purge_log(
         and not status.stopped
         and max(index_of(status.snapshot), index_of(status.purged)) < min(upto or applied, applied)
     ):
-        first, status = snapshot(session, observed, node), msgspec.structs.replace(status, snapshot=status.applied)
+        first, status = snapshot(session, observed, node), replace(status, snapshot=status.applied)
     purged, end = index_of(status.purged), index_of(status.snapshot)
     upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
-    asked = f" (requested {upto}; the snapshot ends at {end})" if goal < upto else ""
+    asked = f" (you asked for {upto}, but the snapshot ends at {end})" if goal < upto else ""
     steps = [
         *(first.steps if first else ()),
-        f"node {node}: purged up to {purged}, snapshot up to {end}; purge up to {goal}{asked}",
+        f"node {node}: delete entries {purged + 1} to {goal}{asked or f' (its snapshot covers 1 to {end})'}"
+        if goal > purged
+        else f"node {node}: no entry can be deleted{asked}",
     ]
     sent = upto if first is None else goal  # the new snapshot may cover more than the plan names
     behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
@@ -192,7 +200,7 @@ def purge_log(
 
     return Action(
         name="purge_log",
-        what=f"purging the log of node {node} of cluster {observed.cluster} up to {upto if strict else min(goal, upto) or upto}",
+        what=f"purge the log of node {node} of cluster {observed.cluster} up to entry {upto if strict else min(goal, upto) or upto}",
         node=node,
         requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,
@@ -209,25 +217,25 @@ def purge_log(
 
 
 def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:
-    """Transfer leadership. `to` None: to the best of the other voters that are up."""
+    """Transfer leadership. If `to` is None, choose the best of the other voters that are up."""
     leader = leader_of(session, observed)
     if to is None:
         others = observed.up_without(leader.node_id if leader is not None else 0)
         if not others:
-            raise CtlError("refused", "no other voter is up that could lead", hint=see("status"))
+            raise CtlError("refused", "no other voter is up to take over leadership", hint=see("status"))
         to = best_successor(observed, others)
     check_member(observed, to)
-    if leader is not None and leader.node_id == to:
-        return _leads_already(observed, leader)
 
     def seen(after: Observation) -> str | None:
-        return (
-            f"node {to} leads term {after.leader.term}" if after.leader is not None and after.leader.node_id == to else None
-        )
+        now = after.leader
+        return f"node {to} leads term {now.term}" if now is not None and now.node_id == to else None
 
-    return Action(
+    steps = [f"node {leader.node_id} leads term {leader.term}; writes pause for about one election"] if leader else []
+    if (status := observed.status(to)) is not None and not status.runtime_config.enable_elect:
+        steps.append(f"node {to} is drained, but takes over anyway")
+    action = Action(
         name="transfer_leader",
-        what=f"a transfer of leadership of cluster {observed.cluster} to node {to}",
+        what=f"transfer leadership of cluster {observed.cluster} to node {to}",
         node=leader.node_id if leader is not None else None,
         requested=requests.TransferLeader(to),
         tier=Tier.MODERATE,
@@ -235,36 +243,13 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         send=lambda: session.client.transfer_leader(to, expect=expectation(leader), wait_s=wait_s(session)),
         seen=seen,
         findings=transfer_rules(observed, to),
-        steps=[f"node {leader.node_id} leads term {leader.term}; writes pause for about one election"]
-        if leader is not None
-        else [],
+        steps=steps,
     )
-
-
-def _leads_already(observed: Observation, leader: NodeStatus) -> Action:
-    """A transfer to the present leader: nothing is sent."""
-    node, text = leader.node_id, f"node {leader.node_id} already leads term {leader.term}"
-    reply = ActionReply(
-        action="transfer_leader",
-        node=node,
-        requested={"to": node},
-        observed=True,
-        detail=text,
-        leader=node,
-        term=leader.term,
-    )
-    return Action(
-        name="transfer_leader",
-        what=f"a transfer of leadership of cluster {observed.cluster} to node {node}",
-        node=node,
-        requested=requests.TransferLeader(node),
-        tier=Tier.MILD,
-        cluster=observed.cluster,
-        send=lambda: reply,
-        seen=lambda _after: text,
-        findings=transfer_rules(observed, node),
-        steps=[f"{text}: nothing to do"],
-    )
+    if leader is None or leader.node_id != to:
+        return action
+    text = f"node {to} already leads term {leader.term}"  # so no request is sent
+    reply = replace(action.reply(to, text), observed=True, leader=to, term=leader.term)
+    return replace(action, tier=Tier.MILD, send=lambda: reply, seen=lambda _after: text, steps=[f"{text}: nothing to do"])
 
 
 def allow_next_revert(session: Session, observed: Observation, to: int, *, allow: bool, ttl_s: float) -> Action:
@@ -273,27 +258,25 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
     """
     leader = leader_of(session, observed)
     check_member(observed, to)
-    how_long = f"for {human_seconds(ttl_s)}" if ttl_s else "until used"
+    how_long = f"for {human_seconds(ttl_s)}" if ttl_s else "until the permission is used"
 
     def seen(after: Observation) -> str | None:
         target = after.replication(to)
         if target is None or target.revert_armed is not allow:
             return None
-        return f"node {to} may rejoin with less data, once" if allow else f"node {to} may not rejoin with less data"
+        return f"node {to} may rejoin once with less data" if allow else f"node {to} may not rejoin with less data"
 
-    steps: list[Hint] = [
-        f"the leader ignores what node {to} acknowledged so far, and admits it with less data, once, {how_long}"
-    ]
+    steps: list[Hint] = [f"the leader accepts node {to} once with less data than it has acknowledged, {how_long}"]
     if allow:
         steps.append(f"the permission also ends when node {to} acknowledges a new entry, or when the leader changes")
         steps.append(
-            Advice(
-                "this alone is not safe for a wiped voter", "to add the barrier and the proof", Command("rejoin-node", to)
-            )
+            Advice("for a wiped voter this alone is not safe", "to rebuild the node safely", Command("rejoin-node", to))
         )
     return Action(
         name="allow_next_revert",
-        what=f"{'allowing' if allow else 'no longer allowing'} node {to} of cluster {observed.cluster} to rejoin with less data",
+        what=f"allow node {to} of cluster {observed.cluster} to rejoin with less data"
+        if allow
+        else f"revoke the permission of node {to} of cluster {observed.cluster} to rejoin with less data",
         node=leader.node_id if leader is not None else None,
         requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
@@ -308,29 +291,35 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
 
 
 def start_engine(session: Session, observed: Observation, node: int, run: RunSummary | None) -> Action:
-    """Start a stopped engine. `run`: the one that the cluster knows of, which may have stopped it."""
+    """Start a stopped engine. `run` is the run that the cluster knows of, which may have stopped the
+    engine.
+    """
     status = reachable_status(observed, node)
     holder = run if run is not None and node in run.nodes and status.stopped else None
-    text = "no run works on it" if holder is None else printable(holder.text)
+    text = "no run is using the node" if holder is None else printable(holder.text)
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
-        return "the engine runs" if now is not None and not now.stopped else None
+        return "the engine is running" if now is not None and not now.stopped else None
 
     return Action(
         name="start_raft",
-        what=f"starting the engine of node {node} of cluster {observed.cluster}",
+        what=f"start the engine of node {node} of cluster {observed.cluster}",
         node=node,
         requested=requests.Heartbeat(),
         tier=Tier.MODERATE if status.stopped else Tier.MILD,
         cluster=observed.cluster,
         send=lambda: session.engine.start_raft(node),
         seen=seen,
-        findings=[finding("no-lock", holder is None, text, "no run has stopped it", hint=see("doctor"), overridable=True)],
+        findings=[
+            finding(
+                "no-lock", holder is None, text, "the engine was not stopped by a run", hint=see("doctor"), overridable=True
+            )
+        ],
         steps=[
             f"node {node} starts its engine with the data that it has"
             if status.stopped
-            else f"the engine of node {node} runs already"
+            else f"the engine of node {node} is already running"
         ],
     )
 
@@ -348,8 +337,8 @@ def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
 
 
 def left_out(observed: Observation, later: Command) -> list[LeftOut]:
-    """Return the members that `--all` includes and that cannot be reached. `later`: the command
-    for one of them, without `--node`.
+    """Return the members that `--all` includes but that are unreachable or stopped. `later` is the
+    command to repeat for each of them, without `--node`.
     """
     out = []
     for report in observed.nodes:

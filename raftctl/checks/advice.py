@@ -1,10 +1,10 @@
 """Checks advice against the rules that would refuse it. Every fix of `doctor` and the hint of every
 refusal passes `workable`.
 
-The row of a command in the table of commands names its rules. Rules about the node that the command
-names are left out, because the advice may say what to do to that node first. So are rules that need
-more than a poll. `recovery_advice` has the advice for a lost node or quorum, and `runs` takes back
-advice about the steps of a run.
+The table of commands names the rules of each command. Rules about the node that the command names are
+left out, because the advice may say what to do to that node first. Rules that need more than a poll are
+left out too. `recovery_advice` has the advice for a lost node or quorum, and `runs` withdraws advice
+that conflicts with the steps of a run.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 from raftctl.command_table import COMMANDS, Needs
 
-NOT_YET: Final = "that is refused at present"
+NOT_YET: Final = "that command would be refused now"
 _OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "data-agrees"})
 
 
 def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -> Advice:
     """Return the advice with the `--override` that each command needs now, or with a step that says
-    what stands in its way. `run`: the one that the cluster knows of.
+    what blocks the command. `run` is the run that the cluster knows of.
     """
     advice = Advice(hint)
     steps: list[Step] = []

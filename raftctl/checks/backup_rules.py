@@ -15,7 +15,7 @@ from raftctl.errors import CtlError
 from raftctl.text import human_bytes, human_seconds, printable
 
 _FREE_BYTES_MIN: Final = 16 * 1024 * 1024
-"""Besides the snapshot itself: the log goes on."""
+"""Space needed in addition to the snapshot, because the log keeps growing."""
 CLOCK_TOLERANCE_S: Final = 300.0
 """A date further in the future comes from a wrong clock."""
 
@@ -50,7 +50,7 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
 
 
 def why_not(observed: Observation, status: NodeStatus) -> str:
-    """Return why a node cannot make a backup, empty: it can."""
+    """Return why a node cannot make a backup, or an empty string if it can."""
     if status.fatal is not None or status.stopped:
         return "has no running engine"
     if not status.is_started or index_of(status.applied) == 0:
@@ -85,16 +85,20 @@ def age_check(record: BackupRecord | None, max_age_s: float | None, now: dt.date
     not known.
     """
     if record is None:
-        return Check("backup", Condition.DEGRADED, "none was recorded")
+        return Check("backup", Condition.DEGRADED, "no backup was recorded")
     age = age_s(record, now)
     where = f"{printable(record.host)}:{printable(record.path)}"
     if cluster_id and not record.is_of(cluster_id):
-        measured = f"none since this cluster was recovered or restored; one of the old cluster is on {where}"
+        measured = (
+            f"no backup since this cluster was recovered or restored; the last backup of the old cluster is at {where}"
+        )
         return Check("backup", Condition.DEGRADED, measured)
     if dated_ahead(record, now):
-        measured = f"the last is dated in the future ({printable(record.taken_at)}), so its age is unknown; on {where}"
+        measured = (
+            f"the last backup, at {where}, is dated in the future ({printable(record.taken_at)}), so its age is unknown"
+        )
         return Check("backup", Condition.DEGRADED, measured)
-    measured = f"the last is {human_seconds(age)} old, on {where}"
+    measured = f"the last backup is {human_seconds(age)} old, at {where}"
     if max_age_s is not None and age > max_age_s:
-        return Check("backup", Condition.DEGRADED, f"{measured}; at most {human_seconds(max_age_s)} are allowed")
+        return Check("backup", Condition.DEGRADED, f"{measured}; the limit is {human_seconds(max_age_s)}")
     return Check("backup", Condition.OK, measured)

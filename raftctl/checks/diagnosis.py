@@ -26,8 +26,8 @@ class Severity(enum.StrEnum):
 
 
 class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
-    """One problem. `node` None: the cluster as a whole, or this machine. `fix`: a command, or what
-    to do.
+    """One problem. `node` is None for a problem of the whole cluster or of this machine. `fix` says
+    what to do.
     """
 
     rule: str = ""
@@ -56,14 +56,17 @@ class Clock(msgspec.Struct, frozen=True):
 class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the rules examine.
 
-    `before` and `now`: two polls a moment apart. Without time for a second one they are the same,
-    `has_two_polls` is false, and rules that compare them are skipped. `token_mode`: permissions of
-    the token file, None: there is none. `ending_certificates`: those of raftctl itself that should
-    be renewed, each with its file and its end. `authorities`: those that raftctl itself trusts, if
-    the context names them. `certificate_folder`: where `raftctl cert` renews those of the cluster.
-    `is_local`: `raftctl dev up` starts the nodes. `unfinished_runs`:
-    unfinished runbooks on this cluster in the journals of this machine, with the commands that end
-    them.
+    Attributes:
+        before: The first of two polls that are a moment apart.
+        now: The second poll. Without time for a second poll it is the same as `before`.
+        has_two_polls: Whether the polls differ. If not, rules that compare them are skipped.
+        token_mode: The permissions of the token file, or None if there is no such file.
+        ending_certificates: The certificates of raftctl that are due for renewal: name, file and expiry.
+        authorities: The CAs that raftctl trusts, if the context names them.
+        certificate_folder: The directory in which `raftctl cert` renews the cluster's certificates.
+        is_local: Whether `raftctl dev up` starts the nodes.
+        unfinished_runs: The unfinished runs on this cluster in the journals of this machine, with the
+            commands that finish them.
     """
 
     before: Observation
@@ -72,7 +75,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     context: str | None = None
     endpoints: Sequence[str] = ()
     are_endpoints_typed: bool = False
-    """Whether they come from an option or a variable, even if a context is named, too."""
+    """Whether the endpoints come from an option or a variable, even if a context is named too."""
     clocks: Mapping[int, Clock] = {}
     token_path: str = ""
     token_mode: int | None = None
@@ -90,19 +93,23 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     unfinished_runs: Mapping[str, Advice] = {}
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None
-    """The runbook that the cluster knows to be at work, or to have stopped."""
+    """The run that, according to the cluster, is in progress or was interrupted."""
     lock_left_s: float | None = None
-    """How long the lock of a running one lasts unless it is renewed; None: it cannot be read."""
+    """The time until the lock of that run expires unless it is renewed; None if the lock cannot be
+    read.
+    """
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
     settings: Mapping[int, NodeSettings | None] = {}
-    """Those of each node that answers; None: its version does not report them."""
+    """The settings of each node that answers; None if its version does not report them."""
     has_tokens_file: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
-    """Those in that file."""
+    """The clients in that tokens file."""
     latest_certificates: Mapping[int, tuple[str, Path]] = {}
-    """When the certificate of each node in `certificate_folder` begins, as RFC 3339, and where its key is."""
+    """For each node's certificate in `certificate_folder`: the start of its validity (RFC 3339), and
+    its key file.
+    """
     revoked_names: frozenset[str] = frozenset()
     """The owners that lost a credential, according to the audit logs."""
     retired: Mapping[int, RetiredList] = {}

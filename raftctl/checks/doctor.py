@@ -18,7 +18,7 @@ from raftctl.checks.runs import with_run
 from raftctl.errors import ExitCode
 
 TITLES: Mapping[str, str] = {"life": "incarnation", "strangers": "non-members", "armed": "revert-permission"}
-"""What people read in place of a rule's name. Programs get both."""
+"""The titles that people read in place of these rule ids. JSON has both."""
 
 
 def title_of(rule: str) -> str:

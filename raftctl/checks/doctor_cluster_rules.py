@@ -24,7 +24,7 @@ from raftctl.cluster import quorum
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.text import by_count, human_ms, listed, node_list
+from raftctl.text import by_count, counted, human_ms, listed, node_list
 
 _GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 _LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
@@ -37,7 +37,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
     able = _winners(observed, [])
     sure = [node for node in able if node in _winners(observed, [other for other in moved if other != node])]
-    leaderless = f"no node leads (latest term {observed.term})"
+    leaderless = f"there is no leader (latest term {observed.term})"
     if not observed.membership.configs:
         if observed.has_other_cluster:
             return  # `one-cluster` says what to do
@@ -58,12 +58,12 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         whose = by_count(len(able), "its", "their")
         evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
         status = observed.status(moved[0])
-        back = "set [listen] raft of these nodes back, and restart their processes"
+        back = "restore the old value of [listen] raft on these nodes, and restart their processes"
         fix = Advice(back, to_move(observed, status).under("if they moved permanently") if status else "")
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
     else:
         evidence = f"{leaderless}, and no node could win an election"
-        fix = to_restore_quorum(observed) or Advice("no voter may campaign at present", see("status"))
+        fix = to_restore_quorum(observed) or Advice("no voter is allowed to start an election now", see("status"))
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
 
 
@@ -76,7 +76,11 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.leads and leader is not None and status.node_id != leader.node_id:
             evidence = f"claims to lead term {status.term}, but node {leader.node_id} leads term {leader.term}"
-            fix = Advice("none if it ends soon", "otherwise check its links", Command("watch", node=status.node_id))
+            fix = Advice(
+                "wait a moment; this usually clears by itself",
+                "if it persists, check the node's network links",
+                Command("watch", node=status.node_id),
+            )
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -91,12 +95,12 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = observed.leader
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
     if leader is not None and silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
-        evidence = f"leads, but its last contact with a quorum was {human_ms(silent_ms)} ago"
+        evidence = f"is the leader, but its last contact with a quorum was {human_ms(silent_ms)} ago"
         yield Diagnosis(
             severity=Severity.BAD,
             node=leader.node_id,
             evidence=evidence,
-            fix="check its links to the other nodes (raft addresses)",
+            fix="check the network links from this node to the raft addresses of the other nodes",
         )
 
 
@@ -106,10 +110,10 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not quorum.reached or quorum.tolerance or quorum.unknown or quorum.heard:
         return
     if observed.absences:
-        evidence = f"{_up(observed)}: the next failure stops writes"
+        evidence = f"{_up(observed)}, so the next failure stops writes"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_bring_back(observed))
     elif quorum.voters < 3:
-        evidence = f"{quorum.voters} voter{'s' if quorum.voters > 1 else ''}: no failure is tolerated"
+        evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
         learners = observed.membership.learners
         fix = Command("member promote", learners[0]) if learners else _GROW
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
@@ -129,14 +133,14 @@ def _bring_back(observed: Observation) -> str:
     silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in wrong]
     others = [node for node in observed.absences if observed.status(node) is not None or node in wrong]
     parts = [f"bring back {node_list(silent)}"] if silent else []
-    return "; ".join([*parts, f"see the findings of {node_list(others)}"] if others else parts)
+    return "; ".join([*parts, f"see the findings about {node_list(others)}"] if others else parts)
 
 
 def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Two voters are a matter of `tolerance`: they lack a third one."""
+    """Two voters are reported by the rule `tolerance` instead."""
     count = len(facts.now.membership.voters)
     if count > 2 and count % 2 == 0 and len(facts.now.membership.configs) == 1:
-        evidence = f"{count} voters tolerate as many failures as {count - 1}, and every write waits for one more"
+        evidence = f"{count} voters tolerate no more failures than {count - 1}, and every write waits for one more node"
         learners = facts.now.membership.learners
         leader = facts.now.leader.node_id if facts.now.leader is not None else 0
         last = next(node for node in reversed(facts.now.membership.voters) if node != leader)
@@ -145,8 +149,8 @@ def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Reported only if both polls show it: a change in progress is not stuck. A node that catches
-    up learns of a finished change late, which is no fault of the change.
+    """Report a change only if both polls show it, since a change in progress is not stuck. A node that
+    is catching up learns of a finished change late, which is not a fault.
     """
     polls = (facts.before.membership, facts.now.membership)
     if (
@@ -169,8 +173,10 @@ def _one_cluster(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost."""
     if facts.lost_cluster and facts.context is not None:
-        evidence = f"this cluster began empty in place of cluster {facts.lost_cluster[:8]}, whose data it does not have"
-        fix = Advice(RESTORE_ALL, "if an empty cluster was meant", Command("context use", facts.context))
+        evidence = (
+            f"this cluster started empty in place of cluster {facts.lost_cluster[:8]}, and has none of that cluster's data"
+        )
+        fix = Advice(RESTORE_ALL, "if an empty cluster is intended", Command("context use", facts.context))
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
@@ -189,7 +195,7 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
         if known and status.is_started and not status.stopped:
-            evidence = "runs, but is not a member of the cluster"
+            evidence = "is running, but is not a member of the cluster"
             fix = Advice("stop its process", "to add it, start it with an empty data directory, then", to_add(status))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
@@ -197,13 +203,13 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _term_churn(facts: DoctorInput) -> Iterator[Diagnosis]:
     before, now = facts.before.term, facts.now.term
     if facts.has_two_polls and now > before:
-        evidence = f"the term rose from {before} to {now} during this check: elections are in progress"
+        evidence = f"the term increased from {before} to {now} during this check: elections are in progress"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=Command("watch", kind=["leader", "term"]))
 
 
 def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A context without all members may find no node when some are down. One with a former member
-    polls it in vain.
+    """A context that lacks members may find no node when some are down. A context with a former member
+    polls that address in vain.
     """
     if not facts.now.membership.nodes:
         return
@@ -217,27 +223,30 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
     if facts.context is None or facts.are_endpoints_typed:
         if retired:
-            verbs = "does not answer, and is" if len(retired) == 1 else "do not answer, and are"
-            evidence = f"{listed(retired)} {verbs} no member's address: removed, or moved"
-            yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=Advice("name the members", see("nodes")))
+            evidence = f"{listed(retired)} {_no_longer_members(retired)}"
+            yield Diagnosis(
+                severity=Severity.INFO,
+                evidence=evidence,
+                fix=Advice("pass the addresses of the current members", see("nodes")),
+            )
     elif missing or retired:
-        parts = [f"lacks {node_list(sorted(missing))}"] if missing else []
-        if missing and named.isdisjoint(members):  # which ones it reaches may be the choice of a balancer
-            parts = ["names no member's own address"]
-        parts += (
-            [f"names {listed(retired)}, which {'is' if len(retired) == 1 else 'are'} silent and no member's address"]
-            if retired
-            else []
-        )
-        evidence = f"the context {facts.context} {' and '.join(parts)}"
+        parts = [f"lacks the address of {node_list(sorted(missing))}"] if missing else []
+        if missing and named.isdisjoint(members):  # a load balancer may choose which members are reached
+            parts = ["has no direct address of any member"]
+        parts += [f"still lists {listed(retired)}, which {_no_longer_members(retired)}"] if retired else []
+        evidence = f"context {facts.context} {' and '.join(parts)}"
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=Command("context refresh", c=facts.context))
+
+
+def _no_longer_members(urls: Sequence[str]) -> str:
+    return by_count(len(urls), "is no longer the address of a member", "are no longer addresses of members")
 
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     places = {endpoint: host_and_port(endpoint) for endpoint in facts.endpoints if endpoint.lower().startswith("http://")}
     far = [endpoint for endpoint, place in places.items() if place is not None and not _LOOPBACK.fullmatch(place[0])]
     if far:
-        evidence = f"{listed(far)}: the traffic, including tokens, can be read and changed in transit"
+        evidence = f"traffic to {listed(far)} is not encrypted, so tokens and data can be read and changed in transit"
         severity = Severity.INFO
         fix = Advice("use https: docs/security.md has the steps", "until then use a private network, such as a VPN")
         if any(status.tls is not None for status in facts.now.statuses):
@@ -254,8 +263,8 @@ def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Compares each clock with that of this machine. If all differ alike, the one of this machine
-    is wrong.
+    """Compare each clock with that of this machine. If all differ by the same amount, this machine's
+    clock is wrong.
     """
     off = {
         node: skew
@@ -284,12 +293,12 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     found = sorted({status.version for status in facts.now.statuses if status.version})
     if len(found) > 1:
         restart = Command("rolling-restart", driver="command")
-        fix = Advice("install one version everywhere, then", restart, "--driver local and manual work too")
+        fix = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
         yield Diagnosis(severity=Severity.INFO, evidence=f"the nodes run different versions: {listed(found)}", fix=fix)
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
         fix = Advice(
-            "nothing during an upgrade, as consecutive versions are compatible",
+            "no action is needed during an upgrade, because consecutive versions are compatible",
             f"otherwise use version {found[0]} of raftctl",
         )
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
@@ -297,7 +306,9 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
     for run, fix in facts.unfinished_runs.items():
-        yield Diagnosis(severity=Severity.WARN, evidence=f"run {run} of this machine is unfinished", fix=fix, about=run)
+        yield Diagnosis(
+            severity=Severity.WARN, evidence=f"run {run}, started on this machine, is unfinished", fix=fix, about=run
+        )
 
 
 def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:

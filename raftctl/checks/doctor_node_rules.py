@@ -1,5 +1,5 @@
-"""Rules of `raftctl doctor` about single nodes, by their own status and by the view of the
-leader.
+"""Rules of `raftctl doctor` about single nodes, based on each node's status and on the leader's view of
+it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from raftctl.advice import DIR, URL, Advice, Command, EngineCommand, Hint, Place
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
+from raftctl.checks.member_rules import permission_expiry
 from raftctl.checks.recovery_advice import (
     for_missing_directory,
     for_new_incarnation,
@@ -48,7 +49,7 @@ directory.
 _FOR_ERROR: Final[Mapping[str, Hint]] = {
     "unauthorized": Advice(
         "pass --token-file FILE, or --cert FILE --key FILE",
-        "if you did, copy the tokens file that has your line to the node",
+        "if you already do, copy the tokens file that admits you to this node",
     ),
     "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
     "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
@@ -76,24 +77,27 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
-    """A node that moved is found once its new address is named. Without `-c`, `-e` would drop the
-    context's certificates and token.
+    """Return how to reach a node. A node that moved is found once its new address is given. The command
+    has `-c`, because `-e` alone would drop the context's certificates and token.
     """
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
     port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without one means 80 or 443
     new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
     search = (
-        Advice("if it has another address now", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]}))
-        if others
-        else ""
+        Advice("if it has moved", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})) if others else ""
     )
     if facts.now.answers_only_leader(node.node_id or 0):
-        return Advice(f"it runs and answers the leader, so unblock {node.management} for this machine", search)
-    start = f"start its process, restart it if it hangs, or unblock {node.management}"
+        return Advice(
+            f"the node is running and the leader reaches it, so check the firewall between this machine and {node.management}",
+            search,
+        )
+    start = Advice(
+        "start its process, or restart it if it hangs", f"if it is running, check the firewall for {node.management}"
+    )
     if facts.is_local:
-        return Advice(start, "to start it", Command("dev up"), search)
+        return Advice("to start it", Command("dev up"), "if its process hangs, end that process first", search)
     if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
-        return Advice(start, "if its machine is gone for good", Command("replace-node", node.node_id, with_=URL), search)
+        return Advice(start, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL), search)
     return Advice(start, search)
 
 
@@ -101,7 +105,7 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.fatal is not None:
             evidence = f"its engine failed: {status.fatal}"
-            fix = Advice("remove the cause, then restart its process", "to check its files", EngineCommand("inspect", DIR))
+            fix = Advice("fix the cause, then restart its process", "to check its files", EngineCommand("inspect", DIR))
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
@@ -111,14 +115,14 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The data directory is not the one that the configuration names."""
+    """Report a data directory whose incarnation is not the one that the membership names."""
     for status in facts.now.statuses:
         incarnations = facts.now.membership.incarnations.get(status.node_id, ())
         if facts.now.is_new_incarnation(status):
             evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
             fix: Hint = for_new_incarnation(facts.now, status.node_id)
             if must_retire(facts.now, status):
-                evidence = f"its data directory is that of an earlier incarnation ({status.incarnation[:8]}, expected {incarnations[-1][:8]})"
+                evidence = f"its data directory is from an earlier incarnation ({status.incarnation[:8]}, expected {incarnations[-1][:8]})"
                 fix = for_older_copy(facts.now, status.node_id)
             if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
@@ -130,12 +134,12 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Nodes that answer raftctl but not the leader. Reported only if both polls show it, as every
-    start begins like this.
+    """Report nodes that answer raftctl but not the leader. Both polls must show this, because every
+    node looks like that just after it starts.
 
-    Without a leader only an address mismatch can be detected. So it is for the leader itself, which
-    replicates from any address, while its followers need the right one for their reads. A
-    management URL that is out of date stops no replication, but clients are sent there.
+    Without a leader only an address mismatch can be detected. The same holds for the leader itself: it
+    replicates from any address, but its followers need the right address for their reads. An outdated
+    management URL does not stop replication, but clients are sent to it.
     """
     observed = facts.now
     leader = observed.leader
@@ -148,7 +152,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
-            evidence = f"answers raftctl, but the leader, node {leader.node_id}, does not reach it at {known.raft}"
+            evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
             fix: Hint = f"check the link from node {leader.node_id} to {known.raft}: listener, firewall, certificates"
             if why := leader.tls.failures.get(node) if leader.tls is not None else None:
                 evidence += f": {why.detail}"
@@ -159,15 +163,15 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             elif (old := status.membership.nodes.get(leader.node_id)) and observed.listens_elsewhere(
                 leader.node_id, old.raft
             ):
-                evidence += f"; the node admits the leader only after it has found it at {old.raft}"
+                evidence += f"; the node accepts the leader only after reaching it at its old address, {old.raft}"
                 fix = to_tell(node, leader) if observed.moved_from(leader.node_id) is None else fix
             yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=fix)
         elif moved and (leader is None or leader.node_id == node):
-            evidence = f"its peers use the address {known.raft}; the node advertises {status.advertised.raft}"
+            evidence = f"its peers use the address {known.raft}, but it advertises {status.advertised.raft}"
             severity = Severity.WARN if leader is None else Severity.INFO
             yield Diagnosis(severity=severity, node=node, evidence=evidence, fix=_move_back(facts, known, status))
         elif not moved and (stale := observed.stale_url(node)) is not None:
-            evidence = f"the membership names it at {stale}; the node advertises {status.advertised.management}"
+            evidence = f"the membership lists it at {stale}, but it advertises {status.advertised.management}"
             fix = Command("member set-address", f"{node}={known.raft},{status.advertised.management}")
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
@@ -178,7 +182,7 @@ def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
         return renewing_of_node(facts, node, certificate)
     return advice_of_node(why.hint) or Advice(
-        "see what it presents", Command("cert show", facts.now.membership.nodes[node].raft)
+        "to see the certificate that it presents", Command("cert show", facts.now.membership.nodes[node].raft)
     )
 
 
@@ -217,21 +221,21 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
         elif target.lag > LAG_MAX and not _is_new_incarnation(facts, node):
             silent_ms = target.last_ack_ms_ago
             heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
-            fix = "check its disk and its network; it gets a snapshot if the leader no longer has the entries"
+            fix = Advice("check its disk and its network", "it gets a snapshot if the leader no longer has the entries")
             evidence = f"is {target.behind}{f' (limit {LAG_MAX})' if target.is_measured else ''}, {heard}"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
 def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The leader purged entries that the node lacks. A new leader does not know yet what a silent
-    node has.
+    """Report nodes that lack entries which the leader has purged. A new leader does not know yet which
+    entries an unreachable node has.
     """
     leader = facts.now.leader
     for node, target in (leader.replication or {}).items() if leader is not None else ():
         purged = index_of(leader.purged if leader is not None else None)
         if target.matching is not None and target.matching.index < purged and target.state != Flow.SNAPSHOT:
             evidence = f"has entries up to {index_of(target.matching)}, but the log of the leader starts at {purged + 1}"
-            fix = "none: it gets a snapshot as soon as it answers"
+            fix = "no action is needed: the node gets a snapshot as soon as it is reachable"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
@@ -240,7 +244,7 @@ def _applying(facts: DoctorInput) -> Iterator[Diagnosis]:
         behind = index_of(status.committed) - index_of(status.applied)
         if behind > LAG_MAX and not status.stopped:
             evidence = f"has not applied {behind} committed entries"
-            fix = Advice("if the number does not fall, its state machine or disk is too slow", Command("top"))
+            fix = Advice("if that number does not fall, its state machine or disk is too slow; to watch it", Command("top"))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -248,7 +252,7 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         since = index_of(status.last_log) - index_of(status.snapshot)
         if since > ENTRIES_SINCE_SNAPSHOT_MAX and not status.building_snapshot:
-            evidence = f"has {since} entries since its last snapshot; a restart applies them all again"
+            evidence = f"has {since} entries since its last snapshot, and a restart would apply them all again"
             fix = Command("snapshot", node=status.node_id)
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
         end, purged = index_of(status.snapshot), index_of(status.purged)
@@ -262,30 +266,29 @@ def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = facts.now.leader
     for node, target in (leader.replication or {}).items() if leader is not None else ():
         if target.revert_armed:
-            left = f", for {human_ms(target.revert_armed_ms_left)} more" if target.revert_armed_ms_left is not None else ""
             fix = _whose_permission(facts, node)
-            evidence = f"has permission to rejoin once with less data than it acknowledged{left}"
+            evidence = f"has permission to rejoin once with less data than it acknowledged{permission_expiry(target)}"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
 def _whose_permission(facts: DoctorInput, node: int) -> Hint:
-    """Return how to end the permission: an unfinished run, a rejoin on another machine, or an
-    operator granted it.
+    """Return how to end the permission, which an unfinished run, a rejoin on another machine or an
+    operator may have granted.
     """
     for run, advice in facts.unfinished_runs.items():
         if f"-rejoin-node-{node}-" in run:
             return advice.under(f"run {run} granted it")
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
-        return "none: the leader uses it when it next connects to the node's new data directory"
+        return "no action is needed: the leader uses the permission when it next connects to the node"
     revoke = Command("allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
-        return Advice("the node is being rebuilt and needs it", "afterwards", revoke)
+        return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
     target = facts.now.replication(node)  # for a node that is down, a person may be about to use it
     is_forgotten = facts.run is None and (
         facts.now.is_up(node) or (target is not None and target.revert_armed_ms_left is None)
     )
-    return Advice("unless a rejoin is running on another machine", revoke.automatic() if is_forgotten else revoke)
+    return Advice("unless a rejoin is in progress on another machine", revoke.automatic() if is_forgotten else revoke)
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -294,8 +297,8 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
         names = ("tick", "heartbeat", "elect", "pre_vote")
         off = [f"enable_{name}" for name in names if not getattr(config, f"enable_{name}")]
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
-            evidence = "is drained: it does not campaign until it is started again"
-            fix = Advice("none during maintenance", "afterwards", Command("drain", status.node_id, undo=True))
+            evidence = "is drained, and will not start an election until it restarts"
+            fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
         elif off:
             fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
@@ -310,14 +313,14 @@ def _campaigning(facts: DoctorInput) -> list[int]:
 
 
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A snapshot needs space in addition to the one it replaces, unless it is a point."""
+    """A snapshot needs space in addition to the one it replaces, unless it is a checkpoint."""
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
         needed = (0 if status.snapshot_is_point else status.data_bytes or 0) + SPACE_RESERVE_BYTES
         if status.free_bytes < needed:
             user = "its log" if status.snapshot_is_point else "a snapshot"
-            evidence = f"has {human_bytes(status.free_bytes)} of free disk space; {user} needs {human_bytes(needed)}"
+            evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {user} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
             yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_free_space_hint(status))
 
@@ -328,7 +331,7 @@ def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
         return
     for node, found in facts.retired.items():
         if sizes := [one.size_bytes for one in found.items if one.kept is None]:
-            evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster does not need"
+            evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster no longer needs"
             yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("retired remove", node=node))
 
 
@@ -339,7 +342,7 @@ def _free_space_hint(status: NodeStatus) -> Hint:
         return "free disk space, then restart its process"
     if end > index_of(status.purged):
         return Advice("free disk space", "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))
-    return "free disk space; there are no old log entries to delete"
+    return "free disk space (there are no old log entries to delete)"
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -14,12 +14,14 @@ from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import in_folder
 from raftctl.credentials.tokens import TOKENS_FILE
-from raftctl.text import by_count, listed, node_list, quoted
+from raftctl.text import listed, node_list, quoted
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
-"""Settings that decide who is admitted."""
+"""Settings that decide which peers and clients are admitted."""
 _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
-"""The others name the node or its files, may differ, or have a rule of their own."""
+"""Settings that should be equal on all nodes. The others are specific to a node, or have a rule of
+their own.
+"""
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -34,17 +36,17 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
         if names and own.clients:
             lacking.setdefault(names, []).append(node)
         elif names:
-            evidence = "admits every client, but other nodes have tokens"
-            fix = Advice(_copy(facts, [node]), "set security.tokens")
+            evidence = "accepts every client without a token, but other nodes require one"
+            fix = Advice(_copy(facts, [node]), "set security.tokens in its node.toml")
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
     for names, nodes in lacking.items():
-        evidence = f"{node_list(nodes, 'lacks', 'lack')} {listed(names)}, which other nodes admit"
+        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(names)}, but other nodes do"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_copy(facts, others or known))
     if others and not lacking:
         is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
-        evidence = f"{node_list(others, 'has', 'have')} other tokens than {facts.certificate_folder / TOKENS_FILE}"
+        evidence = f"the tokens on {node_list(others)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
         if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
-            evidence += f", and still {by_count(len(others), 'admits', 'admit')} {listed(revoked)}"
+            evidence += f", and still include {listed(revoked)}"
         yield Diagnosis(
             severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=_copy(facts, others)
         )
@@ -80,9 +82,9 @@ def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | No
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
     roles = {node: {client.role for client in one.clients} for node, one in _known(facts).items()}
     if without := [node for node, own in roles.items() if own and "admin" not in own]:
-        evidence = f"{node_list(without, 'admits', 'admit')} no admin, so nobody can change members or rebuild a node"
+        evidence = f"{node_list(without, 'has', 'have')} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
-        fix = Advice(_copy(facts, without), "if it has no admin, first", create)
+        fix = Advice(_copy(facts, without), "if that file has no admin, first run", create)
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
@@ -90,7 +92,7 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
     known = _known(facts)
     if silent := [node for node in facts.settings if node not in known]:
         evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="nodes report them from version 0.3.0 on")
+        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="upgrade the nodes to version 0.3.0 or later")
     for name in sorted({name for one in known.values() for name in one.settings if name.startswith(_SHARED)}):
         values: dict[str, list[int]] = {}
         for node, one in known.items():
@@ -101,7 +103,7 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
             then = Advice("then", Command("rolling-restart"))
             if name.startswith(("tls.", "security.")):
                 then = Advice("then send SIGHUP to each process")
-            fix = Advice("unless that is meant, write the same value into every node.toml", then)
+            fix = Advice("unless the difference is intended, write the same value into every node.toml", then)
             yield Diagnosis(severity=Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -110,14 +112,18 @@ def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
 
 
 def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
-    """Return the advice to copy the tokens file, with the command for each of `nodes` that runs in a folder of `cluster new`."""
+    """Return the advice to copy the tokens file, with an `scp` command for each node that was set up by
+    `cluster new`.
+    """
     source = facts.certificate_folder / TOKENS_FILE
     commands = [copy_beside(facts, node, "security.tokens", source) for node in nodes]
     return Advice(Advice(f"copy {quoted(str(source))} to every node"), *commands)
 
 
 def copy_beside(facts: DoctorInput, node: int, setting: str, *files: Path) -> Command | None:
-    """Return the command that copies files beside the one in a node's setting, if that is in a folder of `cluster new`."""
+    """Return the command that copies files into the directory of a node's setting, if `cluster new`
+    made that directory.
+    """
     known, report = facts.settings.get(node), facts.now.report(node)
     if known is None or report is None or is_loopback(host := host_of(facts.now, report)):
         return None

@@ -1,5 +1,5 @@
-"""Rules of `raftctl doctor` about TLS: certificates that end, and a cluster on its way from
-plaintext to TLS or to another authority. Each names the next step.
+"""Rules of `raftctl doctor` about TLS: certificates that expire, and a cluster that is moving from
+plaintext to TLS or to another CA. Each finding names the next step.
 
 Source: docs/security.md.
 """
@@ -21,16 +21,20 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
 from raftctl.text import expiry, listed, node_list
 
+_ELSEWHERE: Final = "it was not issued by raftctl, so renew it with the tool that did"
+
 
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Those of raftctl."""
+    """Report the certificates that raftctl itself uses."""
     for what, path, ends_at in facts.ending_certificates:
         severity = Severity.BAD if ends_at < time.time() else Severity.WARN
         yield Diagnosis(severity=severity, evidence=f"{what} of this machine {expiry(ends_at)}", fix=how_to_renew(path))
 
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Of a node that does not answer, the others know the certificate."""
+    """Report the certificates of the nodes. The certificate of an unreachable node is known from its
+    peers.
+    """
     yield from _ending_issuers(facts)
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
@@ -44,48 +48,51 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """An intermediate or an authority ends that vouches for the certificates of nodes."""
+    """Report an expiring CA or intermediate certificate that the certificates of nodes depend on."""
     secure = _with_tls(facts)
     for one in dict.fromkeys(one for _status, tls in secure for one in tls.intermediates if _is_due(one)):
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
-        fix = "renew it where it was made (not by raftctl); then replace it in the file in tls.cert"
+        fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
     own = [one for _status, tls in secure for one in _own_authorities(tls)]
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
         if authority not in own:
-            fix = (
-                "renew it where it was made (not by raftctl); then add the new one to the file in tls.ca of every node; "
-                "if its name or key is new, issue the nodes' certificates from it"
+            fix = Advice(
+                _ELSEWHERE,
+                "then add the new CA certificate to the tls.ca file of every node",
+                "if the CA has a new name or key, issue new certificates for the nodes",
             )
-            yield _ending(f"the authority {authority.subject}", authority, fix)
+            yield _ending(f"the CA {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
             renew = Advice(renewing("ca", facts.certificate_folder), "then copy ca.crt to every machine")
-            yield _ending(f"the authority {authority.subject}", authority, renew)
+            yield _ending(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
 
 
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
-    """An authority of `raftctl cert` ends, and nodes have yet to move to its successor."""
+    """Report the nodes that still depend on an expiring CA of `raftctl cert`, although it has a
+    successor.
+    """
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if all(map(_is_due, _own_authorities(tls)))]
     for node in lacking:
         fix = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine"
-        yield _ending("the latest authority that it knows", authority, fix, node)
+        yield _ending("the newest CA that it trusts", authority, fix, node)
     for node in [] if lacking else [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
-        yield _ending(f"the authority of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
+        yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
 
 
 def lasting_authorities(observed: Observation) -> set[str]:
-    """Return the subjects of the authorities that vouch for nodes, and need no renewal there."""
+    """Return the subjects of the CAs that issued certificates of nodes and are not due for renewal."""
     in_use = [_authority_in_use(status.tls) for status in observed.statuses if status.tls is not None]
     return {one.subject for one in in_use if one is not None and not _is_due(one)}
 
 
 def _authority_in_use(tls: Tls) -> Certificate | None:
-    """Return the authority that vouches for a node. For version 0.2.0 it is found by its name."""
+    """Return the CA that issued a node's certificate. For version 0.2.0 the CA is found by its name."""
     named = [one for one in tls.authorities if one.subject == tls.certificate.issuer]
     return tls.authority or max(named or tls.authorities, key=lambda one: one.not_after, default=None)
 
@@ -101,7 +108,7 @@ def _is_due(certificate: Certificate) -> bool:
 
 
 def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
-    """Return the certificate that each node uses; of one that does not answer, the last one that it
+    """Return the certificate that each node uses. For an unreachable node, return the last one that it
     presented.
     """
     found: dict[int, Certificate] = {}
@@ -117,13 +124,13 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
     made_here = {one.subject for _status, tls in _with_tls(facts) for one in _own_authorities(tls)}
     if authorities and certificate.issuer not in made_here:
-        return "renew it where it was made (not by raftctl); then replace the files in tls.cert and tls.key"
+        return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
     return _renewed(facts, node)
 
 
 def _renewed(facts: DoctorInput, node: int) -> Advice:
     command = renewing(f"node-{node}", facts.certificate_folder)
-    return Advice(command, f"then copy node-{node}.crt and node-{node}.key to its machine, which needs no restart")
+    return Advice(command, f"then copy node-{node}.crt and node-{node}.key to the node's machine (no restart is needed)")
 
 
 def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -147,14 +154,18 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, other in plain:
         address = facts.now.membership.nodes[other].raft if other in facts.now.membership.nodes else "RAFT"
         evidence = f"its link to node {other} is in plaintext, although both have certificates"
-        show = Advice("none if it ends soon; otherwise see whether the certificate is right", Command("cert show", address))
+        show = Advice(
+            "wait a moment; this usually clears by itself",
+            "if it persists, check the certificate",
+            Command("cert show", address),
+        )
         yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=show)
     if not plain:
-        evidence = f"every link between nodes uses TLS, but {node_list(allowing)} still accept plaintext"
+        evidence = f"every link between nodes uses TLS, but {node_list(allowing, 'still accepts', 'still accept')} plaintext"
         require = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
         if any(url.startswith("http:") for url in facts.endpoints):
             refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
-            require = Advice("this context uses plaintext too, so first", refresh, require)
+            require = Advice("this context uses plaintext too, so first run", refresh, require)
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=require)
 
 
@@ -165,12 +176,14 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
         if node in secure and url.lower().startswith("http:"):
             status = secure[node]
             fix = Command("member set-address", f"{node}={status.advertised.raft},https{url[4:]}")
-            evidence = f"speaks TLS only, but the membership names it at {url}"
+            evidence = f"accepts only TLS, but the membership lists it at {url}"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
 def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The steps from one authority of `raftctl cert` to the next. Nothing is wrong meanwhile."""
+    """Report the next step from one CA of `raftctl cert` to its successor. These findings are only
+    remarks.
+    """
     known = {one.subject: one for _status, tls in _with_tls(facts) for one in _own_authorities(tls)}
     newest = max((one.not_before for one in known.values()), default="")
     domains = {(tls.domain,) for _status, tls in _with_tls(facts)}
@@ -181,19 +194,19 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
     lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in _own_authorities(tls)]
     for node in lacking:
-        yield _remark(node, f"does not know the latest authority, {latest.subject}", f"{copy} its machine")
+        yield _remark(node, f"does not trust the newest CA, {latest.subject}", f"{copy} its machine")
     late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
     for node in [] if lacking else late:
-        yield _remark(node, "its certificate is from an earlier authority", _renewed(facts, node))
+        yield _remark(node, "its certificate is from an earlier CA", _renewed(facts, node))
     if not lacking and not late:
         earlier = listed(sorted(known.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
         fix = Advice("renew the clients' certificates, too", "then", drop, f"{copy} every machine")
-        yield _remark(None, f"no node has a certificate from {earlier} any more, but it is still trusted", fix)
+        yield _remark(None, f"no node has a certificate from {earlier} any more, but the nodes still trust that CA", fix)
 
 
 def _own_authorities(tls: Tls) -> list[Certificate]:
-    """Return those that `raftctl cert ca` made: they name the domain."""
+    """Return the CAs that `raftctl cert ca` made, which carry the cluster's domain as their name."""
     return [one for one in tls.authorities if one.names == (tls.domain,)]
 
 
@@ -202,7 +215,9 @@ def _remark(node: int | None, evidence: str, fix: Hint) -> Diagnosis:
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:
-    """Return the URLs of the members as the nodes say them, and not as raftctl uses them."""
+    """Return the URLs of the members as the nodes report them, which may differ from those that raftctl
+    uses.
+    """
     report = observed.report(observed.view.node_id) if observed.view is not None else None
     raw: Any = report.raw if report is not None else None
     return {int(node): address["management"] for node, address in raw["membership"]["nodes"].items()} if raw else {}

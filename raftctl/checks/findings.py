@@ -22,9 +22,11 @@ TRANSIENT_RULES: Final = frozenset({"one-leader", "config-settled", "others-heal
 
 
 class Verdict(enum.StrEnum):
-    """`step`: does not hold yet; the first step of the runbook establishes it.
+    """The result of a rule.
 
-    `unknown`: could not be checked. It refuses an action as `fail` does, but reports no fault.
+    `step` means that the rule is not met yet, and that the first step of the runbook takes care of it.
+    `unknown` means that the rule could not be checked: the action is refused as with `fail`, but no
+    fault is reported.
     """
 
     OK = "ok"
@@ -80,7 +82,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
     """Return the findings with the named rules overridden.
 
     Raises:
-        CtlError: `usage`, a name is no rule of this action or must not be overridden.
+        CtlError: `usage`, the action has no such rule, or the rule cannot be overridden.
     """
     known = {item.rule: item for item in findings}
     for rule in overrides:
@@ -88,7 +90,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
             raise usage(f"--override {rule}: this action has no such rule", f"its rules are: {', '.join(known) or 'none'}")
         if not known[rule].overridable:
             may = ", ".join(item.rule for item in findings if item.overridable) or "none"
-            raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can: {may}")
+            raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can be overridden: {may}")
     return [
         msgspec.structs.replace(item, verdict=Verdict.OVERRIDDEN)
         if item.verdict.refuses and item.rule in overrides
@@ -98,14 +100,14 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
 
 
 def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
-    """Return the refusal, None if every rule holds."""
+    """Return the error that refuses `what`, an imperative phrase. Return None if every check passed."""
     failed = [item for item in findings if item.verdict.refuses]
     if not failed:
         return None
-    reasons = "; ".join(map(str, failed))
     return CtlError(
         "refused",
-        f"{what} is refused, nothing was changed: {reasons}",
+        f"refused to {what}, and nothing was changed",
+        reasons=[str(item) for item in failed],
         hint=_hints(failed),
         rule_ids=[item.rule for item in failed],
         measured={item.rule: {"measured": item.measured, "threshold": item.threshold} for item in failed},
@@ -119,5 +121,5 @@ def _hints(failed: Sequence[Finding]) -> Hint:
     enough = all(item.overridable for item in failed)
     steps = [step for item in failed if enough or not item.overridable for step in Advice(item.hint).steps]
     if not steps and enough:
-        return "to continue anyway: " + " ".join(f"--override {item.rule}" for item in failed)
+        return "to continue anyway, add " + " ".join(f"--override {item.rule}" for item in failed)
     return Advice(*dict.fromkeys(steps))

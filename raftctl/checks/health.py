@@ -1,6 +1,6 @@
 """The health of a cluster: several checks, each with what was measured. The worst one decides.
 
-The result includes a number: how many more voters may fail. No I/O: an observation goes in.
+The result includes the failure tolerance. No I/O: an observation goes in.
 Source: docs/observing.md.
 """
 
@@ -13,10 +13,11 @@ import msgspec
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raftctl.checks.etcd.revision import went_back
+from raftctl.checks.limits import tolerates
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.states import Flow
 from raftctl.errors import ExitCode
-from raftctl.text import by_count, human_ms, listed, node_list
+from raftctl.text import by_count, counted, human_ms, listed, node_list
 
 
 class Condition(enum.StrEnum):
@@ -38,8 +39,8 @@ _ORDER = list(Condition)
 
 
 class Check(msgspec.Struct, frozen=True):
-    """`condition`: the condition of the cluster by this check alone. `is_unknown`: it could not be
-    checked, and `condition` is the worst that may be so.
+    """One check. `condition` is the condition of the cluster by this check alone. If `is_unknown`, the
+    check could not be made, and `condition` is the worst case.
     """
 
     name: str
@@ -54,7 +55,9 @@ class Health(msgspec.Struct, frozen=True):
 
 
 def health_of(observed: Observation, *besides: Check) -> Health:
-    """Return the checks and the worst of them. `besides`: of what no node reports."""
+    """Return the checks and the worst of their results. `besides` are further checks that do not come
+    from a node's status.
+    """
     if not observed.statuses:
         silent = listed(node.management for node in observed.nodes)
         why = "access denied by" if all(node.is_denied for node in observed.nodes) else "no answer from"
@@ -104,10 +107,15 @@ def _quorum(observed: Observation) -> Check:
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
     if silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
         return _check(
-            "quorum", False, f"{measured}; the leader had contact with it {human_ms(silent_ms)} ago", Condition.NO_QUORUM
+            "quorum",
+            False,
+            f"{measured}; the leader's last contact with a quorum was {human_ms(silent_ms)} ago",
+            Condition.NO_QUORUM,
         )
     if not quorum.reached and quorum.takes_writes:
-        return _check("quorum", False, f"{measured}; the leader hears from {quorum.heard} more")
+        return _check(
+            "quorum", False, f"{measured}; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
+        )
     if not quorum.reached and not quorum.is_lost:
         return _check("quorum", False, f"{measured}; {quorum.unknown} not polled in time")
     if doubt := observed.doubt_of_lost_quorum:
@@ -118,26 +126,30 @@ def _quorum(observed: Observation) -> Check:
 def _members(observed: Observation) -> Check:
     absences = observed.absences
     quorum = observed.quorum
-    may_fail = f"{quorum.tolerance} more may fail" if quorum.tolerance else "no more may fail"
+    may_fail = tolerates(quorum.tolerance)
     if not quorum.reached and quorum.takes_writes:
         may_fail = "writes work"
     elif not quorum.reached:
-        may_fail = "too few for writes" if quorum.is_lost else "not enough polled to know whether writes are possible"
+        may_fail = (
+            "too few voters for writes"
+            if quorum.is_lost
+            else "too few voters were polled to know whether writes are possible"
+        )
     if observed.doubt_of_lost_quorum:
-        may_fail = "too few answer to know whether writes are possible"
+        may_fail = "too few voters answer to know whether writes are possible"
     who = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in absences.items()]
     nameless = [node for node in observed.nodes if node.node_id is None]
     who += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
     if who:
         return _check("members", False, f"{listed(who)}; {may_fail}")
     silent = [node.management for node in nameless]
-    text = f"; {listed(silent)} {'is' if len(silent) == 1 else 'are'} no member's address and silent" if silent else ""
-    return _check("members", True, f"all up; {may_fail}{text}")
+    text = f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership" if silent else ""
+    return _check("members", True, f"all up, {may_fail}{text}")
 
 
 def _why(observed: Observation, node_id: int, why: Absence) -> str:
     if observed.answers_only_leader(node_id) and not observed.is_misplaced(node_id):
-        return "answers only the leader"
+        return "is reachable from the leader, but not from here"
     report = observed.report(node_id)
     return report.silence if report is not None and report.is_misplaced else why
 
@@ -153,7 +165,7 @@ def _replication(observed: Observation) -> Check:
     leader = observed.leader
     if leader is None:
         is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
-        return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no node leads'}")
+        return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no leader'}")
     ill: list[str] = []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():

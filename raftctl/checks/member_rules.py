@@ -1,4 +1,4 @@
-"""Rules that several runbooks check before they take a member away: one leader, healthy voters, no
+"""Rules that several runbooks check before they take a member down: one leader, healthy voters, no
 other run.
 """
 
@@ -12,14 +12,14 @@ from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import KeyValueCounts, index_of
+from raftctl.cluster.models import KeyValueCounts, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
 
 _ROW_BYTES: Final = 10
-"""What a key takes in a snapshot beside its name and value."""
+"""The bytes that a key takes in a snapshot in addition to its name and value."""
 
 
 def one_leader(observed: Observation) -> Finding:
@@ -36,8 +36,10 @@ def one_leader(observed: Observation) -> Finding:
 
 
 def config_settled(observed: Observation, target: int | None) -> Finding:
-    """One committed voter set that every running member knows. `target` need not know it, nor a node
-    that the leader does not reach: the next change may be what brings that one back.
+    """Check that there is one committed voter set, and that every running member knows it.
+
+    `target` need not know it. Nor does a node that the leader cannot reach, because the next change may
+    be what brings that node back.
     """
     membership = observed.membership
     unreached = {node for node, why in observed.absences.items() if why is Absence.UNREACHED}
@@ -61,7 +63,7 @@ def others_healthy(observed: Observation, target: int) -> Finding:
         parts.append(f"node {node_id} {word}")
         ill += not well
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
-    hint = "" if not ill else "if a quorum without this node is enough: --override others-healthy"
+    hint = "" if not ill else "if a quorum of the other voters is enough for you, add --override others-healthy"
     return finding(
         "others-healthy",
         ill == 0 and bool(parts),
@@ -82,7 +84,7 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
         return str(observed.absence(node_id)), False
     replication = observed.replication(node_id)
     if replication is None:
-        return "has no leader that reports on it", False
+        return "has an unknown state, because no leader reports on it", False
     contact = replication.last_ack_ms_ago
     well = (
         replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == Flow.REPLICATE
@@ -106,23 +108,23 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     leader = observed.leader
     for node_id, replication in (leader.replication or {}).items() if leader is not None else ():
         if node_id != target and replication.revert_armed:
-            found.append(f"node {node_id} may revert")
+            found.append(f"node {node_id} is allowed to rejoin with less data")
         if node_id not in {target, *lost} and replication.state == Flow.REVERTED:
-            found.append(f"node {node_id} has reverted")
-    threshold = "no other member blank, recovering, reverted or allowed to revert"
+            found.append(f"node {node_id} has lost entries")
+    threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
     return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold)
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
-    leader, required = observed.leader, "a leader that can send everything"
+    leader, required = observed.leader, "a leader that can send all data"
     if leader is None:
         return finding("snapshot-or-log", False, "no node leads", required)
     others = [observed.status(node) for node in observed.membership.voters if node != target]
     if leader.is_damaged and others and all(status is None or status.is_damaged for status in others):
-        hint = Advice("wipe no node, as each may have data that the others lack; see", Command("doctor"))
-        return finding("snapshot-or-log", False, "no other voter that answers has sound data", required, hint=hint)
+        hint = Advice("do not wipe any node, because each may have data that the others lack; see", Command("doctor"))
+        return finding("snapshot-or-log", False, "no other voter that answers has intact data", required, hint=hint)
     if leader.is_damaged and leader.node_id != target:
-        measured = f"node {leader.node_id} leads, and its data are damaged"
+        measured = f"node {leader.node_id} is the leader, and its data is damaged"
         return finding(
             "snapshot-or-log", False, measured, required, hint=Advice("let another node lead", Command("transfer-leader"))
         )
@@ -136,7 +138,9 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
 
 
 def enough_space(observed: Observation, target: int) -> Finding:
-    """The target stores the leader's database. A full snapshot comes before it, unless the leader sends its file."""
+    """Check that the target has space for the leader's database, and also for a full snapshot unless
+    the leader sends its database file.
+    """
     status, leader, needed = observed.status(target), observed.leader, SPACE_RESERVE_BYTES
     if leader is not None:
         counts = leader.kv or KeyValueCounts()
@@ -145,13 +149,15 @@ def enough_space(observed: Observation, target: int) -> Finding:
         )
         snapshot_bytes = 0 if sends_file else counts.bytes + _ROW_BYTES * counts.keys
         needed += counts.file_bytes + snapshot_bytes
-        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if leader.snapshot_is_point else 0)  # it builds what it lacks
+        to_send = BULK_RESERVE_BYTES + (
+            snapshot_bytes if leader.snapshot_is_point else 0
+        )  # the leader has to take a full snapshot first
         if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
             measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
             hint = Advice(f"free space on node {leader.node_id}, or let another node lead", Command("transfer-leader"))
             return finding("space", False, measured, f"at least {human_bytes(to_send)}", hint=hint, overridable=True)
     free = status.free_bytes if status is not None else None
-    measured = f"{human_bytes(free)} free" if free is not None else "not known"
+    measured = f"{human_bytes(free)} free" if free is not None else "free space is unknown"
     return finding(
         "space", free is not None and free >= needed, measured, f"at least {human_bytes(needed)}", overridable=True
     )
@@ -165,16 +171,23 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
         hint = lock_holder.hint
     replication = observed.replication(target)
     if replication is not None and replication.revert_armed:
-        found.append(
-            f"node {target} already has permission to rejoin with less data (for {human_ms(replication.revert_armed_ms_left)} more)"
-        )
-        hint = hint or Advice("unless another rejoin is running", Command("allow-next-revert", to=target, no_allow=True))
+        found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
+        hint = hint or Advice("unless another rejoin is in progress", Command("allow-next-revert", to=target, no_allow=True))
     status = observed.status(target)
     if status is not None and status.recovering is not None:
         found.append(f"node {target} is recovering up to {status.recovering.until}")
-        hint = hint or Advice("it may recover by itself", Command("health", wait=True), "to start over: --override no-lock")
-    threshold = "no other runbook is running on this cluster"
-    return finding("no-lock", not found, ", ".join(found) or "free", threshold, hint=hint, overridable=True)
+        hint = hint or Advice(
+            "to wait for the node to recover by itself",
+            Command("health", wait=True),
+            "to start over, add --override no-lock",
+        )
+    threshold = "no other run is in progress on this cluster"
+    return finding("no-lock", not found, ", ".join(found) or "no run is in progress", threshold, hint=hint, overridable=True)
+
+
+def permission_expiry(target: Replication) -> str:
+    """Return ` (expires in 9 m 30 s)`, or nothing if the permission to rejoin with less data has no time limit."""
+    return "" if target.revert_armed_ms_left is None else f" (expires in {human_ms(target.revert_armed_ms_left)})"
 
 
 def quorum_without_target(observed: Observation, target: int) -> Finding:
@@ -185,7 +198,7 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
     measured = voters_up_without(observed, target)
     hint: Hint = to_restore_quorum(observed, without=target)
     if count <= 2:
-        hint = f"with so few voters the others have no quorum: restore the data directory of node {target} as it was when the node stopped"
+        hint = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
 
 

@@ -1,10 +1,11 @@
-"""A cluster that lost its majority: which log to go on with, what that keeps, and what it may lack.
+"""Recovery of a cluster that lost its majority: which log to continue from, what is kept, and what may
+be lost.
 
-The reports are those of `raft-engine inspect -o json`, one for each node whose data directory is
-left. The log to go on with is the one whose last readable entry has the highest term and, within
-it, the highest index: by the election rule every later leader held what was committed before, and
-within a term the longer log holds the shorter one. Its length alone, or how much was applied, would
-not do.
+The input is one report of `raft-engine inspect -o json` for each node whose data directory is left. The
+chosen log is the one whose last readable entry has the highest term and, within that term, the highest
+index. By the election rule every later leader held everything that was committed before, and within a
+term the longer log contains the shorter one. The length of a log alone, or how much of it was applied,
+would not be a safe criterion.
 Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 """
 
@@ -24,11 +25,11 @@ from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import usage
 from raftctl.text import by_count, listed, node_list, printable
 
-TO_REPORT: Final = Advice("on its machine, with the node stopped", EngineCommand("inspect", DIR, o="json").into("n1.json"))
+TO_REPORT: Final = Advice("stop the node, then run on its machine", EngineCommand("inspect", DIR, o="json").into("n1.json"))
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
-    """Members by some entry: voters and learners with their incarnations."""
+    """The membership as of one log entry: voters and learners with their incarnations."""
 
     configs: tuple[dict[int, str], ...] = ()
     learners: dict[int, str] = {}
@@ -176,26 +177,26 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def committed(self) -> LogId:
-        """Up to where everything is surely committed: nothing else is in a snapshot, or applied. A
-        readable header proves that, even if the data behind it is damaged.
+        """The last entry that is known to be committed, because it is applied or in a snapshot. A
+        readable snapshot header proves this even if the data after the header is damaged.
         """
         return max([self._applied, *(snapshot.last_log_id for snapshot in self.snapshots or ())])
 
     @property
     def configurations(self) -> list[Configuration]:
-        """Every configuration that the directory knows, also from the header of a damaged snapshot; the
-        first members' has no entry.
+        """Every configuration that the directory records, including those in headers of damaged
+        snapshots. The initial membership has no log id.
 
-        That of a snapshot ranks as the snapshot's last entry, at which it was in force: it also
-        supersedes a change that a deposed leader appended and never committed.
+        A snapshot's configuration ranks as the snapshot's last entry, at which it was in force. So it
+        also supersedes a change that a deposed leader appended and never committed.
         """
         covered = [msgspec.structs.replace(one.membership, log_id=one.last_log_id) for one in self.snapshots or ()]
         return [self.identity.membership, *covered, *(self.log.memberships if self.log is not None else ())]
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
-    """What a recovery would do. `level_until`: when the chosen log last held everything; None: not
-    known.
+    """What a recovery would do. `level_until` is when the chosen log was last up to date, or None if
+    that is unknown.
     """
 
     cluster: str
@@ -229,12 +230,14 @@ def read_report(data: bytes, name: str) -> Report:
     """Return a report of `raft-engine inspect -o json`.
 
     Raises:
-        CtlError: `usage`, it is none, or the identity of the node is lost.
+        CtlError: `usage`, the data is not a report, or the identity of the node is lost.
     """
     try:
         return msgspec.json.decode(data, type=Report)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise usage(f"{name} is not a report of a node, or its identity is lost: {error}", TO_REPORT) from error
+        raise usage(
+            f"{name} is not a report of raft-engine inspect, or the node's identity file is lost: {error}", TO_REPORT
+        ) from error
 
 
 def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
@@ -275,21 +278,25 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
 
 def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
     if not reports:
-        raise usage("no report is given", Advice("name the report of each surviving node", TO_REPORT))
+        raise usage("no report is given", Advice("pass the report of each surviving node", TO_REPORT))
     seen: dict[int, Report] = {}
     for report in reports:
         node = report.node_id
         if node in seen:
             raise usage(
-                f"{seen[node].path} and {report.path} are both of node {node}", "name each node once, with its newest data"
+                f"{seen[node].path} and {report.path} are both reports of node {node}",
+                "pass one report for each node, made from its newest data",
             )
         seen[node] = report
         if node in lost:
-            raise usage(f"node {node} is reported and --lost", "leave out --lost if its data is there, else its report")
+            raise usage(
+                f"node {node} has a report, but is also named in --lost",
+                "if its data still exists, leave out --lost; otherwise leave out its report",
+            )
     clusters = {(report.identity.cluster, report.identity.cluster_id): report.path for report in reports}
     if len(clusters) > 1:
         text = "; ".join(f"{path}: {name} ({cluster_id[:8]})" for (name, cluster_id), path in clusters.items())
-        raise usage(f"the reports are of different clusters: {text}", "name the reports of one cluster")
+        raise usage(f"the reports are of different clusters: {text}", "pass only the reports of one cluster")
 
 
 def _sound(reports: Sequence[Report]) -> dict[int, str]:
@@ -339,7 +346,7 @@ def _leader_at(log: _Log, index: int) -> tuple[int, int] | None:
 
 
 def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
-    """Return what must hold before a cluster is given up.
+    """Return the checks that must pass before a cluster is given up.
 
     Args:
         signs: What runs at the addresses of its members and of the context.
@@ -364,23 +371,28 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
             "majority-lost",
             not has_quorum,
             "; ".join(left) or "no configuration is known",
-            "survivors are no quorum",
-            hint="nothing has to be given up: start these nodes",
+            "the survivors are too few for a quorum",
+            hint="no recovery is needed: start the surviving nodes",
         ),
         finding(
             "all-accounted",
             not missing,
-            f"nothing is known of {node_list(missing)}" if missing else "every member is reported or --lost",
-            "a report or a reason for each voter and learner",
-            hint=" ".join(f'--lost {node}="WHY"' for node in missing) + ", if it is destroyed; else name its report",
+            f"there is no report of {node_list(missing)}" if missing else "every member has a report or is named in --lost",
+            "a report or a --lost reason for each voter and learner",
+            hint=Advice(
+                "pass the report of each node whose data still exists",
+                "for a destroyed node, add " + " ".join(f'--lost {node}="WHY"' for node in missing),
+            ),
         ),
         _lost_silent(sorted(alive.difference(running)), signs),
         finding(
             "stopped",
             not running,
-            f"{node_list(running, 'was', 'were')} running at or after the report" if running else "no survivor ran",
+            f"{node_list(running, 'was', 'were')} running during or after the report"
+            if running
+            else "every survivor is stopped",
             "reports of stopped nodes",
-            hint="stop it, and make its report again",
+            hint="stop the node, and make its report again",
         ),
         _not_recovered(choice, signs),
         *_state_rules(choice),
@@ -392,10 +404,10 @@ def _state_rules(choice: Choice) -> list[Finding]:
     chosen = choice.chosen
     salvaged = [report.skipping_damaged() for report in choice.survivors]
     helps = any(one.has_state and (one.last > chosen.last or not chosen.has_state) for one in salvaged)
-    skip = Advice("to go on without the damaged keys, add --skip-damaged" if helps else "")
+    skip = Advice("to continue without the damaged keys, add --skip-damaged" if helps else "")
     if not chosen.has_state:
         measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
-        hint = Advice(skip, "to go back to a backup", Command("backup restore", FILE))
+        hint = Advice(skip, "to restore a backup instead", Command("backup restore", FILE))
         return [finding("has-state", False, measured, "a survivor with readable data", hint=hint)]
     if chosen.last >= choice.committed:
         return []
@@ -404,14 +416,14 @@ def _state_rules(choice: Choice) -> list[Finding]:
         f"{node_list(ahead, 'has', 'have')} committed entries up to {choice.committed.index} in damaged data; "
         f"the newest intact data ends with entry {chosen.last.index}"
     )
-    hint = Advice(skip, "to give these entries up, add --override keeps-committed")
-    return [finding("keeps-committed", False, measured, "no committed entry is given up", hint=hint, overridable=True)]
+    hint = Advice(skip, "to discard these entries, add --override keeps-committed")
+    return [finding("keeps-committed", False, measured, "no committed entry is discarded", hint=hint, overridable=True)]
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:
-    rule, required = "lost-silent", "no lost node runs"
+    rule, required = "lost-silent", "no lost node is running"
     if answering:
-        hint = "it is not lost: stop it, and name its report"
+        hint = "a node that answers is not lost: stop it, and pass its report"
         return finding(rule, False, node_list(answering, "answers", "answer"), required, hint=hint)
     if signs.unidentified:
         return not_identified(rule, required, signs)
@@ -419,21 +431,27 @@ def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:
 
 
 def not_identified(rule: str, required: str, signs: SignsOfLife) -> Finding:
-    """Return the result of a rule that needs silence where something listens and gives no status."""
+    """Return the result of a rule that requires an address to be down, if something listens there but
+    gives no status.
+    """
     first = next(iter(signs.unidentified.values()))
     return unknown(
         rule,
-        printable(f"something listens at {listed(signs.unidentified)}, and gives no status: {first}"),
+        printable(f"something listens at {listed(signs.unidentified)}, but returns no status: {first}"),
         required,
-        hint="repeat this with the cluster's token and certificates (--context, or --token-file and --cacert); "
-        f"if what listens there is certainly no node of it: --override {rule}",
+        hint=Advice(
+            "repeat this command with the cluster's token and certificates (--context, or --token-file and --cacert)",
+            f"if you are sure that no node of the cluster listens there, add --override {rule}",
+        ),
         overridable=True,
     )
 
 
 def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
-    """Return the rule against a second successor. Nodes of 0.2.0 do not name what they continue."""
-    rule, required = "not-recovered", "no other cluster continues this one"
+    """Return the rule that forbids a second recovery. Nodes of 0.2.0 do not report which cluster they
+    continue.
+    """
+    rule, required = "not-recovered", "the cluster has not been recovered already"
     urls = {address.management for address in choice.configuration.nodes.values()}
     for url, status in signs.statuses.items():
         is_in_its_place = url in urls and status.cluster == choice.cluster and has_predecessor(status.term)
@@ -442,8 +460,12 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
             and status.membership.configs
             and (is_in_its_place or choice.cluster_id in status.continues)
         ):
-            danger = f"a second recovery makes two clusters that both take writes; if that is meant: --override {rule}"
-            hint = Advice("go on with that one, and its plan", Command("recover finish", Placeholder("PLAN")), danger)
+            danger = (
+                f"a second recovery makes two clusters that both accept writes; if you intend that, add --override {rule}"
+            )
+            hint = Advice(
+                "to continue with the newer cluster, pass its plan", Command("recover finish", Placeholder("PLAN")), danger
+            )
             measured = printable(f"{url} is node {status.node_id} of the newer cluster {status.cluster_id[:8]}")
             return finding(rule, False, measured, required, hint=hint, overridable=True)
-    return finding(rule, True, "none was found", required, overridable=True)
+    return finding(rule, True, "no newer cluster was found", required, overridable=True)

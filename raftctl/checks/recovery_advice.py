@@ -20,12 +20,12 @@ from raftctl.cluster.states import Flow
 from raftctl.text import node_list
 
 _RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan", REPORT))
-_NO_QUORUM: Final = Advice("re-adding it empty needs a quorum of the other voters, which is not up", _RECOVER)
-_CHECK_ENDPOINTS: Final = "check that this machine reaches the nodes' endpoints"
+_NO_QUORUM: Final = Advice("the node can rejoin empty only while a quorum of the other voters is up", _RECOVER)
+_CHECK_ENDPOINTS: Final = "check that this machine can reach the nodes' endpoints"
 
 FOR_SILENT_LEADER: Final = Advice(
     "if the leader has just failed, the other voters elect a new one by themselves",
-    "if this lasts, it still leads, and only its endpoint is out of reach from here",
+    "if this persists, the node is still the leader, and only its endpoint is unreachable from here",
 )
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
@@ -62,8 +62,8 @@ def must_retire(observed: Observation, status: NodeStatus) -> bool:
 
 
 def is_retired(observed: Observation, node: NodeReport) -> bool:
-    """Whether nothing answers at an endpoint that is no member's. While a member is silent, it may
-    be another name of that.
+    """Whether an endpoint is unreachable and is not a member's address. While a member is unreachable,
+    the endpoint may be another name of that member.
     """
     is_silent = node.node_id is None and node.error is not None and node.error.code == "unreachable"
     return is_silent and observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
@@ -84,22 +84,24 @@ def to_join(observed: Observation, status: NodeStatus) -> Advice:
 
 
 def to_move(observed: Observation, status: NodeStatus) -> Advice:
-    """Return how the others learn the new address of a member that moved for good.
+    """Return how to tell the other nodes the new address of a member that has moved permanently.
 
-    Without a leader no member can be changed. If the voters that did not move are no quorum, there
-    will be none, and every node must be given the addresses while it is stopped.
+    Without a leader no member can be changed. If the voters that did not move are too few for a quorum,
+    no leader will be elected, and every node must be given the addresses while it is stopped.
     """
     if observed.leader is not None or _has_quorum_in_place(observed):
         return Advice(Command("member set-address", _member(status)))
     moved = [other for other in observed.statuses if observed.moved_from(other.node_id) is not None]
     command = EngineCommand("set-address", *map(_member, moved), config="node.toml")
-    return Advice("stop every node, run on each", command, "then start them")
+    return Advice("stop every node, then run on each machine", command, "then start the nodes")
 
 
 def to_tell(node: int, moved: NodeStatus) -> Advice:
     """Return how a node learns of a move that it has missed."""
     return Advice(
-        f"stop node {node}, run there", EngineCommand("set-address", _member(moved), config="node.toml"), "then start it"
+        f"stop node {node}, then run on its machine",
+        EngineCommand("set-address", _member(moved), config="node.toml"),
+        "then start the node",
     )
 
 
@@ -144,7 +146,7 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     """Return advice for a node that lost acknowledged entries."""
     if not has_quorum_without(observed, node):
         return Advice(f"stop node {node} and restore the data directory that it used last", _NO_QUORUM)
-    emptied = f"stop node {node}, move its data directory away, start it with an empty one"
+    emptied = f"stop node {node}, move its data directory away, and start the node with an empty directory"
     readmit, status = to_readmit(observed.membership, node), observed.status(node)
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
@@ -163,39 +165,44 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
 def for_silent_node(observed: Observation, node: int) -> Advice:
     """Return advice for a node that does not answer. Perhaps it is only stopped, or only its endpoint is blocked."""
     if observed.answers_only_leader(node):
-        return Advice(f"node {node} runs and answers the leader, so {_CHECK_ENDPOINTS}")
+        return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}")
     start = "start or restart its process with its old data directory"
-    return _or_readmit(observed, node, start, "only if that is lost, start it with an empty one")
+    return _or_readmit(observed, node, start, "only if that directory is lost, start the node with an empty one")
 
 
 def no_leader(observed: Observation) -> tuple[str, Hint]:
     """Return what is known about the missing leader, and what to do. An election is suggested only if a quorum is up."""
     quorum = observed.quorum
     if not quorum.voters and observed.has_other_cluster:
-        return "no node of the expected cluster leads, and a node of another one answers", see("doctor")
+        return "the expected cluster has no leader, and a node of a different cluster answers", see("doctor")
     if not quorum.voters:
-        return "no node leads", see("doctor")
+        return "there is no leader", see("doctor")
     if quorum.unknown:
-        return "no polled node leads, and not all were polled in time", "use a longer --timeout"
+        return "none of the polled nodes is the leader, and not all nodes were polled in time", "use a longer --timeout"
     if not quorum.reached:
         up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
         if doubt := observed.doubt_of_lost_quorum:
             return f"{up}; {doubt}", Advice(to_restore_quorum(observed), see("doctor"))
         restore = to_restore_quorum(observed).under("no election can succeed without a quorum")
-        return f"no node leads: {up}", Advice(restore, see("doctor"))
+        return f"there is no leader: {up}", Advice(restore, see("doctor"))
     if doubt := observed.doubt_of_lost_leader:
-        return f"no node that answers leads; {doubt}", Advice(FOR_SILENT_LEADER, see("doctor"))
+        return f"none of the reachable nodes is the leader; {doubt}", Advice(FOR_SILENT_LEADER, see("doctor"))
     if observed.is_etcd:
-        return "no node leads", "members of etcd elect a leader by themselves; if none does, check their logs and links"
+        return "there is no leader", Advice(
+            "etcd members elect a leader by themselves", "if they do not, check their logs and network links"
+        )
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])
-        return f"no node leads, as peers use old addresses of {numbers}", to_move(observed, moved[0])
-    return "no node leads", Advice(see("status"), "to start an election", Command("elect", node=N))
+        return f"there is no leader, because the other nodes still use the old address of {numbers}", to_move(
+            observed, moved[0]
+        )
+    return "there is no leader", Advice(see("status"), "to start an election", Command("elect", node=N))
 
 
 def to_restore_quorum(observed: Observation, *, without: int | None = None) -> Advice:
-    """Return how to bring back the missing voters. A recovery is named only if no witness suggests that writes work.
+    """Return how to bring back the missing voters. A recovery is suggested only if nothing indicates
+    that writes still work.
 
     Args:
         without: this voter is not expected back.
@@ -208,7 +215,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     silent = [node for node in down if observed.status(node) is None]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"
     if observed.doubt_of_lost_quorum or (silent and all(map(observed.answers_only_leader, silent))):
-        return Advice(_CHECK_ENDPOINTS, f"if they are down: start {node_list(silent)} with {had}" if silent else "")
+        return Advice(_CHECK_ENDPOINTS, f"if the nodes are down, start {node_list(silent)} with {had}" if silent else "")
     if observed.is_etcd:
         return Advice(
             f"start {node_list(silent)} with the old data directory", "if a majority is destroyed", TO_RESTORE_ETCD
@@ -221,23 +228,23 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
         parts.append(f"start {node_list(silent)} with {had}")
     parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
     if lost:
-        parts.append(
-            f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its "
-            "process; once there is a quorum, the others can rejoin with an empty one"
-        )
+        parts += [
+            f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its process",
+            "once there is a quorum, the other nodes can rejoin with empty directories",
+        ]
     return Advice(*parts, _RECOVER if (silent or lost) and not observed.quorum.heard else "")
 
 
 def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
-    """For a voter that answers and has its data directory. `doctor` may have no finding of its own
-    about it, as that of a run takes their place.
+    """Return how a voter that answers and has its data directory can count towards the quorum again.
+    `doctor` may have no separate finding about the voter, because the finding about a run replaces it.
     """
     node, why = status.node_id, observed.absence(status.node_id)
     if status.fatal is not None:
-        return f"remove the cause of the failure of node {node}, and restart its process"
+        return f"fix the cause of the failure of node {node}, and restart its process"
     if status.stopped:
         runs = [one.run for one in observed.statuses if one.run is not None and one.run.running and node in one.run.nodes]
-        return f"restart the process of node {node} to start its stopped engine{', unless a run is still at work' if runs else ''}"
+        return f"restart the process of node {node} to start its stopped engine{', unless a run is still in progress' if runs else ''}"
     if why is Absence.UNREACHED:
         return f"check the link from the leader to node {node}"
     return Advice(f"node {node} {why}, see", Command("status"))
@@ -255,9 +262,9 @@ def to_begin(facts: DoctorInput) -> Hint:
     if facts.living_cluster is not None:
         return facts.living_cluster.hint
     if facts.known_cluster:
-        lost = f"if the data of cluster {facts.known_cluster[:8]} are lost, {RESTORE_ALL}"
-        return Advice(lost, "to begin empty", Command("init"))
+        lost = f"if the data of cluster {facts.known_cluster[:8]} is lost, {RESTORE_ALL}"
+        return Advice(lost, "to start an empty cluster", Command("init"))
     if len(facts.now.nodes) == 1:  # an empty node does not know that it was a member
-        ask = Advice("if it is a member that lost its disk, ask another member", Command("doctor", e=URL))
+        ask = Advice("if this node is a member that lost its disk, ask another member", Command("doctor", e=URL))
         return Advice(ask, "otherwise", Command("init"))
     return Command("init")

@@ -1,4 +1,4 @@
-"""The rules of `backup restore`: the named nodes are empty, and no running cluster counts on them.
+"""The rules of `backup restore`: the named nodes are empty, and no running cluster has them as members.
 
 Source: docs/disaster.md.
 """
@@ -39,11 +39,13 @@ def member_rules(
     full = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
     names = sorted({printable(status.cluster) for status in statuses.values()})
     if any(status.cluster_id == cluster_id for status in statuses.values()):
-        emptying = Advice("stop it, then on its machine", EngineCommand("new-cluster", config="node.toml", join=cluster_id))
+        emptying = Advice(
+            "stop the node, then run on its machine", EngineCommand("new-cluster", config="node.toml", join=cluster_id)
+        )
     else:
         keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
         anew = EngineCommand("new-cluster", config="node.toml", from_=file)
-        emptying = Advice(keys, "to begin a new one, stop all nodes, then on the first machine", anew)
+        emptying = Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", anew)
     return [
         finding(
             "right-nodes",
@@ -57,14 +59,14 @@ def member_rules(
             not full,
             node_list(full, "has data", "have data") if full else "no node has other data",
             "every node is empty",
-            hint=Advice(emptying, "that keeps the old data"),
+            hint=Advice(emptying, "new-cluster keeps a copy of the old data"),
         ),
         finding(
             "same-cluster",
             len(names) == 1,
             f"the nodes are set up for {listed(names)}",
-            "one name of the cluster",
-            hint="set the same cluster in every node.toml",
+            "all nodes have the same cluster name",
+            hint="set the same cluster name in every node.toml",
         ),
     ]
 
@@ -83,8 +85,8 @@ def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: 
     return finding(
         "space",
         not short,
-        "; ".join(short) or "no node reports too little",
-        f"{human_bytes(size_bytes)} free on each empty node, twice that on node {first}",
+        "; ".join(short) or "every node has enough free space",
+        f"{human_bytes(size_bytes)} free on each empty node, and twice that on node {first}",
         hint="free space on that disk, then repeat this command",
         overridable=True,
     )
@@ -105,18 +107,18 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
             if not any(shares_address(address, member) for member in members.values()):
                 continue
             readmit = to_readmit(status.membership, node).with_options(c=context, e=url)
-            hint = Advice("that cluster has the newest data", "give the node its data", readmit)
+            hint = Advice("the running cluster has the newest data", "to let the empty node rejoin it", readmit)
             if status.leader is None:
                 hint = Advice(
-                    "it has the newest data: start the other nodes", "if they are destroyed", Command("recover plan", REPORT)
+                    "that cluster has the newest data, so start its other nodes",
+                    "if they are destroyed",
+                    Command("recover plan", REPORT),
                 )
-            measured = (
-                f"node {status.node_id} of cluster {status.cluster_id[:8]} runs, and has node {node} at {address.raft}"
-            )
+            measured = f"cluster {status.cluster_id[:8]} still runs on node {status.node_id}, and has member {node} at {address.raft}"
             return finding(rule, False, printable(measured), required, hint=hint)
     if signs.unidentified:
         return not_identified(rule, required, signs)
-    return finding(rule, True, "none was found", required, overridable=True)
+    return finding(rule, True, "no running cluster was found", required, overridable=True)
 
 
 def shares_address(one: Address, other: Address) -> bool:

@@ -22,11 +22,11 @@ def check_member(observed: Observation, node: int) -> None:
     """Check that a node is a member.
 
     Raises:
-        CtlError: `node_not_found`, the cluster has no such member. A wrong id is not a matter of rules.
+        CtlError: `node_not_found`, the cluster has no such member. A wrong id is an error, not a failed check.
     """
     members = observed.membership.members
     if members and node not in members:
-        runs = " (a node with this id runs, but is not a member)" if observed.status(node) is not None else ""
+        runs = " (a node with this id is running, but is not a member)" if observed.status(node) is not None else ""
         raise CtlError("node_not_found", f"there is no member {node}{runs}; {are('member', members)}", hint=see("nodes"))
 
 
@@ -39,8 +39,8 @@ def has_leader(observed: Observation) -> Finding:
 
 
 def best_successor(observed: Observation, voters: Iterable[int]) -> int:
-    """Return which of these voters should lead next: one that keeps up, has sound data, is not
-    drained, and lags least.
+    """Return the voter that should lead next. It is preferably caught up, intact and not drained, and
+    has the least lag.
     """
 
     def rank(node: int) -> tuple[bool, bool, bool, int, int]:
@@ -73,8 +73,8 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
             finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
         )
     if (status := observed.status(to)) is not None and status.is_damaged:
-        measured = f"the data of node {to} are damaged; it hands leadership on if a sound voter is up, and no node can be rebuilt while it leads"
-        findings.append(Finding(rule="target-whole", verdict=Verdict.WARN, measured=measured, threshold="sound data"))
+        measured = f"the data of node {to} is damaged, so it will hand leadership to an intact voter; no node can be rebuilt while it leads"
+        findings.append(Finding(rule="target-whole", verdict=Verdict.WARN, measured=measured, threshold="intact data"))
     return findings
 
 
@@ -90,7 +90,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
         "target-reachable",
         why_not is None,
         why_not or f"node {to} answers",
-        f"node {to} answers, its engine runs, and the leader reaches it",
+        f"node {to} answers, its engine is running, and the leader reaches it",
         hint=Advice(see("doctor"), f"voters that are up: {listed(up)}"),
         overridable=observed.status(to) is None and not cut_off,
     )
@@ -111,7 +111,7 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
     absence = observed.absence(node_id)
     if absence is Absence.UNREACHED:
         address = observed.membership.nodes.get(node_id)
-        return f"the leader does not reach node {node_id}" + (f" at {address.raft}" if address is not None else "")
+        return f"the leader cannot reach node {node_id}" + (f" at {address.raft}" if address is not None else "")
     return f"node {node_id} {absence}" if absence is not None else None
 
 
@@ -138,11 +138,15 @@ def how_to_elect(leader: int, node: int) -> Advice:
 
 
 def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bool) -> list[Finding]:
-    """Return why a node is certain to refuse a trigger. `pre_vote`: the trigger is an election with one."""
+    """Return why a node is certain to refuse a trigger. `pre_vote` is true for an election with a
+    pre-vote.
+    """
     node, leader = status.node_id, observed.leader
     if status.stopped or status.fatal is not None:
         return [
-            finding("target-runs", False, f"the engine of node {node} does not run", "a running engine", hint=see("doctor"))
+            finding(
+                "target-runs", False, f"the engine of node {node} is not running", "a running engine", hint=see("doctor")
+            )
         ]
     followers = [one for one in observed.statuses if leader is not None and one.leader == leader.node_id]
     has_quorum = len({one.node_id for one in followers} & {*observed.membership.voters}) >= observed.quorum.needed
@@ -169,16 +173,18 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
     take = Command("snapshot", all=everywhere, node=None if everywhere else status.node_id)
-    hint = Advice("add --snapshot, or first", take) if runs else Advice("its engine does not run", see("doctor"))
+    hint = (
+        Advice("add --snapshot, or first run", take) if runs else Advice("the node's engine is not running", see("doctor"))
+    )
     measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
     if strict:
         applied = index_of(status.applied)
         if upto > applied:
             hint = Advice(
-                f"node {status.node_id} has applied {applied} entries, and no snapshot can cover more; omit --strict"
+                f"node {status.node_id} has applied only {applied} entries, so no snapshot can cover more; leave out --strict"
             )
         elif end > purged and runs:
-            hint = Advice(hint, f"without --strict it purges up to {end}")
+            hint = Advice(hint, f"without --strict, the log is purged up to entry {end}")
         needs = f"a snapshot up to {upto} (--strict)"
         return [finding("snapshot-covers", upto <= end, measured, needs, hint=hint)]
     return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
@@ -195,7 +201,7 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
             finding("target-not-leader", not leads, f"node {observed.leader.node_id} leads", f"node {to} does not lead")
         )
     if allow and observed.is_up(to) and not observed.leads(to):
-        measured = f"node {to} runs, so the permission ends as soon as it acknowledges the next write; stop it first"
+        measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
         findings.append(
             Finding(rule="target-stopped", verdict=Verdict.WARN, measured=measured, threshold=f"node {to} is stopped")
         )

@@ -1,3 +1,3 @@
-"""The commands, a file for each family; each parses its options, calls what does the work, and
-hands on the result.
+"""The commands, with one file for each family. A command parses its options, calls the code that does
+the work, and prints the result.
 """

@@ -1,7 +1,7 @@
 """`--all-contexts`: every cluster of the configuration file in one line, worst first.
 
-All clusters are asked at the same time, so a silent one delays nothing. Each is asked with the
-credentials of its own context.
+All clusters are polled at the same time, so an unreachable cluster delays no other. Each is polled with
+the credentials of its own context.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
+from raftctl.text import counted
 from raftctl.views.cluster import condition_tone
 
 AT_ONCE_MAX: Final = 128
@@ -48,8 +49,7 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
 
     Args:
         judge: observes a cluster, and returns what is wrong.
-        timeout: for each cluster, unless `--timeout` was given: a silent one must not hide the
-            others.
+        timeout: The limit for each cluster, unless `--timeout` was given.
     """
     config = _config_of(session)
     names = sorted(config.contexts)
@@ -58,7 +58,7 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     found.sort(key=lambda one: (_ORDER.index(one.condition), one.context))
     items = [msgspec.to_builtins(one) for one in found]
     ill = sum(one.condition is not Condition.OK for one in found)
-    text = f"{len(found)} clusters: {f'{ill} with problems' if ill else 'all ok'}."
+    text = f"{counted(len(found), 'cluster')}: {f'{ill} with problems' if ill else 'all ok'}."
     session.output.show("clusters", {"clusters": items}, [text, "", _table(found)], items=items, names=names)
     session.exit_code = EXIT_OF[found[0].condition]
 
@@ -71,14 +71,17 @@ def _config_of(session: Session) -> ConfigFile:
     """
     given = [name for name in ("context", "endpoint", "token_file", "password_file") if getattr(session.flags, name)]
     if given:
-        raise usage(f"--all-contexts cannot be combined with --{given[0].replace('_', '-')}", "it asks every context")
+        raise usage(
+            f"--all-contexts cannot be combined with --{given[0].replace('_', '-')}",
+            "each context uses its own endpoints and credentials",
+        )
     for secret in SECRETS:
         for name in (secret, f"{secret}_FILE"):
             if variable(name) is not None:
-                hint = f"unset it, and give each context its {secret.lower()}-file"
+                hint = f"unset the variable, and give each context its {secret.lower()}-file"
                 raise usage(f"--all-contexts would send the secret of RAFTCTL_{name} to every cluster", hint)
     if variable("CERT") is not None or session.flags.cert is not None:
-        session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces that of every context")
+        session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces the certificate of every context")
     config = read_config()
     if not config.contexts:
         raise CtlError(
@@ -114,7 +117,7 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
 
 def _table(found: list[Overview]) -> Table:
     columns = [Column("CONTEXT"), Column("CLUSTER", spare=2), Column("CONDITION"), Column("LEADER", right=True, spare=1)]
-    columns += [Column("UP", right=True), Column("MAY FAIL", right=True, spare=0), Column("PROBLEM", below=True)]
+    columns += [Column("UP", right=True), Column("TOLERATES", right=True, spare=0), Column("PROBLEM", below=True)]
     return Table(columns, [_row(one) for one in found])
 
 

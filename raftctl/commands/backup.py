@@ -1,11 +1,10 @@
-"""backup: save, check and read backups, and put keys back."""
+"""backup: save, verify and read backups."""
 
 from __future__ import annotations
 
 import base64
 import re
 import sys
-from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -26,7 +25,7 @@ from raftctl.advice import DIR, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.etcd import verify_snapshot
-from raftctl.commands.options import node_option
+from raftctl.commands.options import BackupArgument, node_option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -46,7 +45,7 @@ class _Kind(NamedTuple):
     Attributes:
         document: The kind of its JSON document.
         position: What the index of its last write counts.
-        needs_record: Whether a single file that is not recorded makes the exit code 10.
+        needs_record: Whether the exit code is 10 if a backup to a single file could not be recorded.
     """
 
     target: type[Target]
@@ -58,7 +57,7 @@ class _Kind(NamedTuple):
 
 _KINDS: Final = {
     Engine.RAFT: _Kind(Target, Saver, "backup", "entry", needs_record=True),
-    # one file of etcd is often saved without a quorum, before a restore
+    # a single etcd snapshot is often saved without a quorum, just before a restore
     Engine.ETCD: _Kind(SnapshotTarget, SnapshotSaver, "snapshot", "revision", needs_record=False),
 }
 
@@ -66,8 +65,10 @@ _KINDS: Final = {
 @timeout_means(_SAVE_WITHIN_S)
 def save(
     session: Session,
-    target: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="File, or directory for dated files; -: stdout.")],
-    node: Annotated[int | None, node_option("Node that makes it; default: an up-to-date follower.")] = None,
+    target: Annotated[
+        str, typer.Argument(metavar="FILE|DIR|-", help="A file, a directory for dated files, or - for stdout.")
+    ],
+    node: Annotated[int | None, node_option("Node to back up; default: an up-to-date follower.")] = None,
     keep: Annotated[
         int | None, typer.Option("--keep", min=1, metavar="N", help="Keep only the latest N backups in DIR.")
     ] = None,
@@ -76,41 +77,42 @@ def save(
         typer.Option(
             "--keep-within",
             metavar="TIME",
-            help="Delete backups older than TIME, except those of --keep.",
+            help="Delete backups older than TIME, unless --keep keeps them.",
         ),
     ] = None,
     forget: Annotated[
         str | None,
-        typer.Option("--forget", metavar="CLUSTER-ID", help="Delete the backups in DIR of this earlier cluster, too."),
+        typer.Option("--forget", metavar="CLUSTER-ID", help="Also delete the backups of this earlier cluster in DIR."),
     ] = None,
-    stale: Annotated[bool, typer.Option("--stale", help="Without a quorum: save what one node has.")] = False,
+    stale: Annotated[bool, typer.Option("--stale", help="Save the data of one node, even without a quorum.")] = False,
     compare: Annotated[bool, typer.Option("--compare", help="First check that all nodes hold the same data.")] = False,
     skip_damaged: Annotated[
-        bool, typer.Option("--skip-damaged", help="As --stale, and leave out the keys that are damaged on the node.")
+        bool, typer.Option("--skip-damaged", help="Like --stale, but leave out keys that are damaged.")
     ] = False,
 ) -> None:
     """Save a backup of the cluster and verify it.
 
-    It holds every write acknowledged before it began. Run it again to resume after an interruption;
-    it then says if later writes are missing.
-    Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
-    7 out of time, 10 not recorded, 11 no quorum, 14 damaged, or keys were left out.
+    The backup holds every write that was acknowledged before it started. After an interruption, run the
+    command again to resume.
+
+    Exit codes: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make a
+    backup, 7 timed out, 10 not recorded, 11 no quorum, 14 damaged or keys left out.
     """
     kind = _KINDS[session.settings.engine]
     is_stdout = target == "-"
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
-        raise usage("- writes the backup to standard output, which is a terminal", "name a file or a directory")
+        raise usage("- means standard output, but that is a terminal", "name a file or a directory")
     place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
     for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):
             raise usage(
-                f"{option} needs a directory, and {'- is a pipe' if is_stdout else f'{target} is none'}", _ONLY_FOR_FILES
+                f"{option} needs a directory, but {'- is a pipe' if is_stdout else f'{target} is not one'}", _ONLY_FOR_FILES
             )
         if value is not None and skip_damaged:
             raise usage(f"{option} deletes backups, so it cannot be combined with --skip-damaged")
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
-        raise usage(f"--forget {forget}: not the id of a cluster", "give at least its first 8 digits")
+        raise usage(f"--forget {forget}: not a cluster id", "give at least the first 8 hex digits of the id")
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
     plan = saver.plan(target, place, retention, forget)
     if not approve(session, plan):
@@ -127,26 +129,33 @@ def _kept_for_s(text: str) -> float:
     """Return the time in `--keep-within`.
 
     Raises:
-        CtlError: Usage: it is short, as `7` would be, or `6m` for months.
+        CtlError: The time is under an hour, as with a bare `7`, or with `6m` meant as months.
     """
     seconds = parse_duration(text, "--keep-within")
     if seconds < _KEPT_FOR_S_MIN:
-        raise usage(f"--keep-within {text} is less than an hour, and would delete nearly all backups", "write 7d or 26w")
+        raise usage(
+            f"--keep-within {text} is less than an hour, and would delete nearly all backups",
+            "use a longer time, such as 7d or 26w",
+        )
     return seconds
 
 
 def _compare(session: Session) -> None:
-    """Raises: CtlError: `digest_mismatch`."""
+    """Check that all nodes hold the same data.
+
+    Raises:
+        CtlError: `digest_mismatch`.
+    """
     verdict = compare(session, None)
     if verdict.differing:
         for part in view_of(verdict):
             session.output.note(part)
-        message = f"{node_list(verdict.differing, 'holds', 'hold')} other data than the rest; nothing was saved"
+        message = f"the data of {node_list(verdict.differing)} differs from that of the other nodes; nothing was saved"
         raise CtlError("digest_mismatch", message, hint=see("verify digest"))
     for node, fix in verdict.damaged.items():
         session.output.warn(f"node {node} reports damage in its data", Advice(fix))
     if verdict.not_comparable:
-        runs = node_list(verdict.not_comparable, "runs another program, and was", "run another program, and were")
+        runs = node_list(verdict.not_comparable, "runs a different version, and was", "run a different version, and were")
         session.output.warn(f"{runs} not compared")
     if verdict.unknown:
         session.output.warn(
@@ -159,7 +168,13 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     session.output.note(
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
-    session.output.note(Advice("it is not recorded", "after an upload", Command("backup verify", "-", record=True)))
+    session.output.note(
+        Advice(
+            "this backup is not recorded in the cluster",
+            "to record it after the upload",
+            Command("backup verify", "-", record=True),
+        )
+    )
     backup_save.name_left_out(session, about)
 
 
@@ -167,10 +182,11 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
     saved = saver.to_file(target, plan)
     if saved.resumed and not saved.up_to_date:
         session.output.warn(
-            "an interrupted backup was resumed, so it may lack writes since it began; repeat the command for a new one"
+            "an interrupted backup was resumed, so it may lack writes made since it started",
+            "for a new backup, repeat the command",
         )
     if saved.recording.failure:
-        kept = ", so no older one is deleted" if plan.keep.is_limited and not saved.removed else ""
+        kept = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
         session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
         if target.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
@@ -180,7 +196,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
         *(f"deleted: {printable(str(path))}" for path in saved.removed),
         *(
-            f"also kept: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]}; --forget {cluster_id[:8]} deletes them"
+            f"also kept: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]} (--forget {cluster_id[:8]} deletes them)"
             for cluster_id, count in (saved.others.items() if plan.keep.is_limited else ())
         ),
     ]
@@ -190,14 +206,14 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
 @timeout_means(30.0)
 def verify(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Backup; - reads stdin.")],
+    file: BackupArgument,
     record: Annotated[
-        bool, typer.Option("--record", help="Record it in the cluster as its last backup, as save does.")
+        bool, typer.Option("--record", help="Record it in the cluster as the last backup, as save does.")
     ] = False,
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
-    Exit code: 0 intact, 14 damaged or saved without damaged keys, 10 intact but not recorded.
+    Exit codes: 0 intact, 10 intact but not recorded, 14 damaged or saved with --skip-damaged.
     """
     with opened(file) as (stream, name):
         if is_snapshot(stream):
@@ -220,13 +236,13 @@ def verify(
 def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:
     view = session.observe_with_leader().view
     if view is not None and view.cluster_id != cluster_id:
-        message = f"{name} is of another cluster than {view.cluster} ({view.cluster_id[:8]}); nothing was recorded"
-        raise CtlError("confirmation_mismatch", message, hint="is the context right?")
+        message = f"{name} is not a backup of cluster {view.cluster} ({view.cluster_id[:8]}); nothing was recorded"
+        raise CtlError("confirmation_mismatch", message, hint="check that you are using the right context")
 
 
 def list_keys(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Backup; - reads stdin.")],
+    file: BackupArgument,
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
     after: Annotated[int, typer.Option("--after", min=0, metavar="REVISION", help="Only writes after this revision.")] = 0,
 ) -> None:
@@ -254,7 +270,7 @@ def list_keys(
             line = f"{row.revision:12}{' ' if item['committed'] else '?'} {len(row.value):9}  {key}"
             session.output.show_one_of_many("backup-key", item, line, name=_shown(row.key))
     if has_unconfirmed and session.output.for_people:
-        session.output.note("?: the disk does not show whether this write was committed")
+        session.output.note("? marks a write that may never have been committed")
     if collects:
         session.output.show("backup-keys", {"items": items}, [])
 
@@ -274,13 +290,15 @@ def _shown(key: bytes) -> str:
 
 def get(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Backup; - reads stdin.")],
+    file: BackupArgument,
     key: Annotated[str, typer.Argument(metavar="KEY")],
 ) -> None:
-    """Print one value of a backup. Needs no cluster; a pipe gets its exact bytes.
+    """Print one value from a backup. Needs no cluster.
 
-    Exit code: 13 no such key, 14 the backup is damaged. The value is still printed if its
-    own checksum matches.
+    A pipe gets the exact bytes. If the backup is damaged, the value is still printed as long as its own
+    checksum matches.
+
+    Exit codes: 13 no such key, 14 the backup is damaged.
     """
     wanted = typed_bytes(key)
     found: Row | None = None
@@ -313,14 +331,14 @@ def status(
     max_age: Annotated[
         str | None,
         typer.Option(
-            "--max-age", metavar="TIME", help="Exit 10 if the backup is older; default: the context's backup-max-age."
+            "--max-age", metavar="TIME", help="Exit with 10 if it is older; default: the context's backup-max-age."
         ),
     ] = None,
 ) -> None:
     """Show the last backup that was recorded in the cluster.
 
-    Exit code: 10 if there is none, or it is too old or dated in the future. After a recovery or a restore, those of the
-    old cluster do not count.
+    The exit code is 10 if there is no backup, or if it is too old or dated in the future. After a
+    recovery or a restore, backups of the old cluster do not count.
     """
     limit_s = session.settings.backup_max_age_s if max_age is None else parse_duration(max_age, "--max-age")
     record: BackupRecord | None = read_record(session)

@@ -1,4 +1,4 @@
-"""backup restore: a new cluster that begins with a backup."""
+"""backup restore: creates a new cluster from a backup."""
 
 from __future__ import annotations
 
@@ -26,44 +26,45 @@ from raftctl.text import node_list, printable
 _CATCH_UP_S: Final = 900.0
 
 
-@timeout_means(_CATCH_UP_S, "Time for the data to arrive, and for the nodes to follow")
+@timeout_means(_CATCH_UP_S, "How long to wait for the upload and for the nodes to catch up")
 def restore(
     session: Session,
-    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Backup.")] = None,
+    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The backup file.")] = None,
     member: Annotated[
         list[str] | None,
         typer.Option(
-            "--member", metavar="URL", help="An empty node, also as ID=RAFT,URL; repeatable. The first gets the backup."
+            "--member", metavar="URL", help="An empty node (or ID=RAFT,URL); repeatable. The first gets the backup."
         ),
     ] = None,
     from_survivor: Annotated[
-        bool, typer.Option("--from-survivor", help="On etcd: restore a survivor of a lost quorum, not a file.")
+        bool, typer.Option("--from-survivor", help="On etcd: after a lost quorum, restore from a surviving member.")
     ] = False,
     driver: Annotated[
         str | None, typer.Option("--driver", metavar="DRIVER", help="On etcd: how to stop and start the members.")
     ] = None,
-    etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: that program.")] = None,
+    etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: the path of etcdutl.")] = None,
     bump_revision: Annotated[
         int | None,
-        typer.Option("--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: what is added to the revision."),
+        typer.Option("--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: how much to add to the revision."),
     ] = None,
 ) -> None:
     """Create a new cluster from a backup, on empty nodes.
 
-    The first node gets the backup and leads alone; then the others join, and the data of all is
-    compared. Run it again to resume after an interruption; that restores nothing a second time.
+    The first node receives the backup and becomes the leader. Then the other nodes join, and the data
+    of all nodes is compared. After an interruption, run the command again: it resumes, and does not
+    restore the backup a second time.
     """
     if session.settings.engine is Engine.ETCD:
         if (file is not None) == from_survivor:
             hint = Advice(
                 Command("backup restore", FILE), "after a lost quorum", Command("backup restore", from_survivor=True)
             )
-            raise usage("name either a snapshot or --from-survivor", hint)
+            raise usage("pass either a snapshot file or --from-survivor", hint)
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if from_survivor or (driver, etcdutl, bump_revision) != (None, None, None):
-        message = "--from-survivor, --driver, --etcdutl and --bump-revision are for contexts of etcd"
-        raise usage(message, Advice("after a lost quorum of raft_engine", Command("recover plan", REPORT)))
+        message = "--from-survivor, --driver, --etcdutl and --bump-revision work only with etcd"
+        raise usage(message, Advice("if a raft_engine cluster has lost its quorum", Command("recover plan", REPORT)))
     if file is None or not member:
         raise usage(f"missing {'option --member' if file else 'argument FILE'}", Command("backup restore", FILE, member=URL))
     require_file(file, "restore")
@@ -76,7 +77,7 @@ def restore(
     observed = BackupUpload(session, plan).run()
     if plan.has_begun:
         session.output.warn(
-            "nothing was restored now: the cluster began with this backup earlier, and what was written since stays",
+            "nothing was restored this time: the cluster was already created from this backup, and keeps its later writes",
             Advice("to see the difference", Command("backup restore-keys", file, all=True, dry_run=True)),
         )
     if len(members) > 1:
@@ -86,8 +87,8 @@ def restore(
         return
     session.pin_context(observed)
     voters = observed.membership.voters
-    state = "began with the backup earlier" if plan.has_begun else "holds the backup"
+    state = "was already created from the backup" if plan.has_begun else "was created from the backup"
     message = f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"
     data = {"cluster": plan.cluster, "cluster_id": plan.cluster_id, "voters": voters, "restored_earlier": plan.has_begun}
-    view: list[Part] = [message, *([Advice("to add others", Command("member add", HOST))] if len(voters) == 1 else [])]
+    view: list[Part] = [message, *([Advice("to add more nodes", Command("member add", HOST))] if len(voters) == 1 else [])]
     session.output.show("new-cluster", data, view, names=[plan.cluster_id])

@@ -1,4 +1,4 @@
-"""backup restore-keys: puts keys of a backup back into the running cluster."""
+"""backup restore-keys: restores keys from a backup into the running cluster."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from raftctl.actions.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
 from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
 from raftctl.advice import Labelled
+from raftctl.commands.options import BackupArgument
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
@@ -25,7 +26,7 @@ _EACH_TRIED_FOR_S: Final = 10.0
 @timeout_means(_EACH_TRIED_FOR_S, "Time for each request")
 def restore_keys(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Backup; - reads stdin.")],
+    file: BackupArgument,
     prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Restore the keys with this prefix.")] = None,
     only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
     every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
@@ -41,17 +42,17 @@ def restore_keys(
         bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
     ] = False,
     unconfirmed: Annotated[
-        bool, typer.Option("--unconfirmed", help="Include writes of a lost disk that may not be committed.")
+        bool, typer.Option("--unconfirmed", help="Also restore writes of a lost disk that may never have been committed.")
     ] = False,
 ) -> None:
     """Restore keys from a backup into the running cluster.
 
-    Keys that changed since the backup are replaced, too, except with --missing or --after. A key
-    that changes after the plan was made is skipped and listed (exit 10). Keys below raftctl/ are
-    left out.
+    Keys that changed since the backup are overwritten too, unless you pass --missing or --after. A key
+    that changes after the plan was made is skipped and listed (exit code 10). Keys below raftctl/ are
+    never restored.
     """
     if (prefix is not None) + bool(only) + every != 1:
-        raise usage("choose the keys: one of --prefix, --only and --all")
+        raise usage("select the keys with exactly one of --prefix, --only and --all")
     _refuse_contradictions(after, missing=missing, delete_newer=delete_newer, deletions=deletions)
     request = Request(
         prefix=typed_bytes(prefix or ""),
@@ -69,11 +70,13 @@ def restore_keys(
 
 def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bool, deletions: bool) -> None:
     if after is not None and delete_newer:
-        raise usage("--after keeps newer keys, so it cannot be combined with --delete-newer", "see --deletions")
+        raise usage(
+            "--after keeps newer keys, so it cannot be combined with --delete-newer", "to replay deletions, use --deletions"
+        )
     if deletions and after is None:
         raise usage("--deletions needs --after REVISION")
     if missing and (delete_newer or deletions):
-        raise usage("--missing only adds keys, so it cannot be combined with an option that deletes some")
+        raise usage("--missing only adds keys, so it cannot be combined with --delete-newer or --deletions")
 
 
 def _plan(session: Session, file: Path, request: Request, changes: Changes) -> RestorePlan:
@@ -90,7 +93,7 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         cluster = observed.cluster
         session.check_name(cluster)
         if backup.about.cluster != cluster and session.flags.confirm is None:
-            message = f"the backup is of cluster {backup.about.cluster}, and this is {cluster}; nothing was changed"
+            message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}; nothing was changed"
             raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
         history = history_of(backup.about, observed.of_members, replays=request.after is not None)
         return Planner(session, backup, request, history).plan(cluster, changes)
@@ -105,8 +108,8 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
     count = sum(keys.count for keys in skipped)
     data = {**plan.details, "written": writer.written, "deleted": writer.deleted, "skipped": names, "skipped_count": count}
     view = [
-        f"put back: {counted(writer.written, 'key')}{f', deleted: {writer.deleted:,}' if writer.deleted else ''}",
-        *([raced.line("skipped, changed meanwhile")] if raced.count else []),
+        f"restored: {counted(writer.written, 'key')}{f', deleted: {writer.deleted:,}' if writer.deleted else ''}",
+        *([raced.line("skipped (changed by a client in the meantime)")] if raced.count else []),
         *(plan.remarks if raced.count else plan.steps),
     ]
     if count:

@@ -1,4 +1,4 @@
-"""cert ca, node, client, renew, show: the certificates of a cluster, in one folder."""
+"""cert ca, node, client, renew, show: the certificates of a cluster, kept in one directory."""
 
 from __future__ import annotations
 
@@ -57,11 +57,11 @@ def ca(
     days: DaysOption = None,
     renew: RenewOption = False,
     drop_earlier: Annotated[
-        bool, typer.Option("--drop-earlier", help="Trust only the latest authority; renew all certificates first.")
+        bool, typer.Option("--drop-earlier", help="Trust only the newest CA; renew all certificates first.")
     ] = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Create the certificate authority of a cluster.
+    """Create the certificate authority (CA) of a cluster.
 
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
@@ -79,7 +79,7 @@ def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
     dropped = [one.subject for one in folder.drop_earlier_authorities()]
     path = folder.certificate("ca")
     would = "would trust" if session.flags.dry_run else "trusts"
-    text = f"{path} {would} the latest authority alone; dropped: {', '.join(dropped) or 'none'}"
+    text = f"{path} {would} only the newest CA; dropped: {', '.join(dropped) or 'none'}"
     kind = "plan" if session.flags.dry_run else "certificates"
     session.output.show(kind, {"dropped": dropped}, [text], names=[path])
 
@@ -95,10 +95,10 @@ def node(
     renew: RenewOption = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Create node certificates, signed by the authority.
+    """Create node certificates, signed by the CA.
 
-    For a machine that has moved, give its new address with --renew: the node.toml in the machine's
-    folder gets that address too, and the remaining steps are printed.
+    If a machine has moved, give its new address with --renew. The node.toml in the machine's directory
+    then gets that address too, and the remaining steps are printed.
     """
     shared, typed = [_host(text) for text in host or []], list(map(_parse_node, nodes))
     folder = folder_at(session, directory)
@@ -118,10 +118,13 @@ def node(
             _tell_of_move(session, folder, moved[node_id], new, settings.get(node_id))
         elif lost := [name for name in before.get(node_id, ()) if name not in new.about.names]:
             both = Command("cert node", f"{node_id}={','.join([*lost, *_own, *shared])}", renew=True)
-            session.output.warn(f"node {node_id} no longer has the name {listed(lost)}; to keep it", folder.command(both))
+            session.output.warn(
+                f"the certificate of node {node_id} no longer has the name {listed(lost)}; to keep that name",
+                folder.command(both),
+            )
     if not renew:
         session.output.note(
-            "Copy ca.crt and the two files of a node to its machine, and name them in [tls] of its node.toml."
+            "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml."
         )
     else:
         _tell_of_nodes(
@@ -130,7 +133,9 @@ def node(
 
 
 def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine, made: Made, settings: Path | None) -> None:
-    """Print the steps after which a member is at its new address. `settings`: its node.toml, if that is here."""
+    """Print the steps that move a member to its new address. `settings` is its node.toml, if that file
+    is here.
+    """
     steps = Advice(
         copy_to(folder, machine, [made.certificate, made.key, *filter(None, [settings])]),
         Advice(None if settings else f"on the machine, write the address {machine.host} into {SETTINGS_FILE}"),
@@ -164,10 +169,10 @@ def client(
     ] = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Create client certificates, signed by the authority.
+    """Create client certificates, signed by the CA.
 
-    The nodes' tokens file assigns each client a role. --role updates that file in the same
-    directory: copy it to every node.
+    The tokens file on the nodes gives each client a role. --role updates the tokens file in the
+    certificate directory; copy that file to every node afterwards.
     """
     if role is not None:
         check_role(role)
@@ -180,15 +185,15 @@ def client(
 def renew(
     session: Session,
     names: Annotated[
-        list[str] | None, typer.Argument(metavar="[NAME...]", help="A node, as node-2, or a client; default: all.")
+        list[str] | None, typer.Argument(metavar="[NAME...]", help="A node (such as node-2) or a client; default: all.")
     ] = None,
     days: Annotated[int | None, typer.Option("--days", min=1, metavar="N", help="Validity; default: as before.")] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Renew the certificates of nodes and clients.
 
-    Hosts, roles and ids stay, so the tokens file does not change. An earlier certificate stays valid
-    until it expires or is revoked. For the authority, use cert ca --renew.
+    Hosts, roles and ids stay the same, so the tokens file does not change. The old certificate stays
+    valid until it expires or is revoked. To renew the CA, use cert ca --renew.
     """
     folder = folder_at(session, directory)
     nodes = [f"node-{node_id}" for node_id in folder.node_ids()]
@@ -204,12 +209,16 @@ def renew(
             raise CtlError("refused", f"{stem} was revoked; nothing was written", hint=Advice("to give access again", again))
         stems.append(stem)
     if not stems:
-        raise CtlError("not_found_here", f"there are no certificates to renew in {folder.path}", hint="name it with --dir")
+        raise CtlError(
+            "not_found_here",
+            f"there are no certificates to renew in {folder.path}",
+            hint="pass the certificate directory with --dir",
+        )
     _issue_all(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
 
 
 def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
-    """Make certificates, and say what becomes of the earlier ones and where the files must go."""
+    """Issue certificates. Say what happens to the earlier ones, and where the new files must be copied."""
     with folder.together():
         present = [one.stem for one in wanted if folder.certificate(one.stem).exists()]
         revoked = [stem for stem in present if folder.is_revoked(stem)]
@@ -223,7 +232,7 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
     for one, new in clients:
         name, (owner, credential) = one.stem.removeprefix("client-"), new.about.hosts
         if one.stem in revoked:
-            session.output.note(f"The revoked certificate of {name} stays refused.")
+            session.output.note(f"The revoked certificate of {name} stays invalid.")
         elif one.role and one.stem in present and not before[one.stem]:
             session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
         if one.role and owner in before.get(one.stem, ()):
@@ -234,7 +243,7 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
             tell_of_others(session, folder, name, TokenLine(one.role, name, host=credential).id)
         elif one.has_new_id or one.stem in revoked or one.stem not in present:
             again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
-            tell(session, f"To give {name} a role, make the certificate again:", again)
+            tell(session, f"To give {name} a role, issue the certificate again:", again)
             session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
     if set(folder.tokens()) != tokens:
         tell_of_tokens(session, folder)
@@ -250,10 +259,10 @@ def show(
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
-    """Show certificate details: names, authority, dates, fingerprint.
+    """Show certificate details: names, issuer, dates, fingerprint.
 
-    For a node, shows the certificate that it presents, and whether raftctl trusts it. HOST:PORT may
-    be its raft address, too.
+    For a node, show the certificate that it presents, and whether raftctl trusts it. HOST:PORT may also
+    be the node's raft address.
     """
     folder = folder_at(session, directory)
     if file is not None and _is_address(file):
@@ -268,12 +277,14 @@ def show(
 
 
 def _is_address(text: str) -> bool:
-    """Return whether it is a URL or a host, and no file."""
+    """Return whether the text is a URL or a host, and not a file."""
     return "://" in text or not ({*text} & {*"/~$"} or Path(text).suffix.lower() in _FILE_ENDINGS or Path(text).exists())
 
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
-    """Show the certificate that a node presents. `authority`: trusted if no other is named."""
+    """Show the certificate that a node presents. `authority` is the CA to trust unless another one is
+    named.
+    """
     url = endpoint_url(text.partition("://")[2] or with_port(text), "URL", "https")
     settings = session.settings
     trusted = settings.cacert or (authority if authority.exists() else None)
@@ -300,7 +311,7 @@ def _show_made(session: Session, made: Sequence[Made]) -> None:
 
 
 def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details: bool) -> None:
-    """Print a table; of a single file everything that its certificates say."""
+    """Print a table of certificates, or with `details` every field of each."""
     items = [{"file": file, **_data(about)} for file, about in found]
     view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
     if details:
@@ -365,7 +376,7 @@ def _parse_node(text: str) -> tuple[int, list[str]]:
     """Return the id and the hosts in `1=10.0.0.1,n1.example.com`."""
     node_id, equals, hosts = text.partition("=")
     if not (node_id.isascii() and node_id.isdecimal() and 0 < int(node_id) < 2**63) or (equals and not hosts.strip(", ")):
-        raise usage(f"{text!r} names no node", "write its id and the address of its machine: 1=10.0.0.1")
+        raise usage(f"{text!r} is not a valid node", "write the node's id and the address of its machine, as in 1=10.0.0.1")
     return int(node_id), [_host(part) for part in hosts.split(",") if part.strip()]
 
 

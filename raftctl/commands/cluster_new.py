@@ -1,4 +1,6 @@
-"""cluster new: everything that the machines of a secure cluster need, one folder for each."""
+"""cluster new: writes one directory for each machine of a secure cluster, with everything that it
+needs.
+"""
 
 from __future__ import annotations
 
@@ -42,25 +44,28 @@ def new(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the cluster, and of its context.")],
     hosts: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[HOST...]", help="Name or address of a machine; in full: ID=HOST:PORT:RAFT-PORT."),
+        typer.Argument(metavar="[HOST...]", help="Name or address of a machine, or ID=HOST:PORT:RAFT-PORT."),
     ] = None,
     admin: Annotated[str, typer.Option("--admin", metavar="NAME", help="Name in the admin's certificate.")] = "admin",
     renew: Annotated[bool, typer.Option("--renew", hidden=True, help="The same as cert renew.")] = False,
     days: Annotated[
-        int | None, typer.Option("--days", min=1, max=36500, metavar="N", help="Validity; default: node 365, client 90.")
+        int | None,
+        typer.Option("--days", min=1, max=36500, metavar="N", help="Days of validity; default: node 365, client 90."),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
-    """Write a folder for each machine of a secure cluster.
+    """Write the files for each machine of a secure cluster.
 
-    Also creates the certificate authority, the admin's certificate and the context. Run it again in
-    the same directory to add machines, or to correct a host whose node is not a member yet.
+    This also creates the CA, the admin's certificate and the context. Run it again in the same
+    directory to add machines, or to correct a host whose node is not a member yet.
     """
     if {".", ":"} & {*name}:
         hint = Advice("the name comes before the hosts", Command("cluster new", "orders", HOST))
-        raise usage(f"{name!r} is no name for a cluster", hint)
+        raise usage(f"{name!r} is not a valid cluster name", hint)
     if not is_domain(check_name(name)):
-        raise usage(f"the name {name!r} cannot be a part of a DNS name", "use letters, digits and -, as in orders")
+        raise usage(
+            f"the name {name!r} cannot be part of a DNS name", "use only letters, digits and hyphens, as in orders-eu"
+        )
     if renew == bool(hosts):
         example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
@@ -68,7 +73,7 @@ def new(
     check_distinct(machines)
     folder = folder_at(session, directory)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
-        hint = Advice("correct the name; for another cluster, work in another directory or name one with --dir")
+        hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
         if (context := context_of(folder)) and not _members(folder, machines_of(folder), client):
             places = listed(f"{place}/" for place in (folder.path, *folder.machines.values()))
             hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
@@ -104,12 +109,12 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
     places = [folder.machines[f"node-{one.node_id}"] for one in machines]
     wrote, removed = ("Would write", "Would remove") if session.flags.dry_run else ("Wrote", "Removed")
-    lines = [f"{wrote} {listed(f'{place}/' for place in written)}." if written else "The folders are up to date."]
+    lines = [f"{wrote} {listed(f'{place}/' for place in written)}." if written else "The directories are up to date."]
     lines += [
-        f"Node {new.node_id} is {new.short} in place of {old.short}." for old, new in replaced if old.place != new.place
+        f"Node {new.node_id} is now {new.short} instead of {old.short}." for old, new in replaced if old.place != new.place
     ]
     lines += [f"{removed} node {one.node_id}, which was {one.short}." for one in dropped]
-    lines += [f"Keep {folder.path}/ here: it has the key of the authority and that of the admin."] * is_first
+    lines += [f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."] * is_first
     view: list[Part] = [*map(session.output.prose, lines)]
     waiting = sorted(one for one in (*machines, *others) if one.node_id not in members)
     if len(waiting) > len(machines) and not gone:
@@ -130,20 +135,25 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
 
 def _check_is_new(session: Session, name: str) -> None:
     """Refuse to replace a context, and warn if another context has a cluster of this name."""
-    contexts, further = read_config().contexts, "for a further machine, work where its certs directory is"
+    contexts, further = (
+        read_config().contexts,
+        "to add a machine to that cluster, run this command where its certs directory is",
+    )
     if name in contexts:
         hint = Advice(Advice(further), "to begin again", Command("context remove", name))
-        raise CtlError("refused", f"the context {name} exists already; nothing was written", hint=hint)
+        raise CtlError("refused", f"context {name} already exists; nothing was written", hint=hint)
     for context in contexts:
         if (known := recall(context)) is not None and known.name == name:
-            session.output.warn(f"context {context} has a cluster {name} already, and this begins a second one; {further}")
+            session.output.warn(
+                f"context {context} already has a cluster named {name}, and this command creates a second one", further
+            )
 
 
 def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
-    """Return the ids that are or were members; none: the cluster is not initialised.
+    """Return the ids that are or were members. The set is empty if the cluster is not initialised.
 
-    The nodes are asked. If none of them is a member, what the context has seen decides. Where that
-    leaves a doubt, every node counts as a member.
+    The nodes are polled first. If none of them is a member, what the context has seen decides. In case
+    of doubt, every node counts as a member.
     """
     if not present:
         return set()
@@ -178,13 +188,13 @@ def _check_spares_members(
         other_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
         if one.node_id in members:
             move = folder.command(Command("cert node", f"{one.node_id}={one.place[0]}", renew=True))
-            hint = Advice("if its machine has another address now", move, "for a new machine, use another id", other_id)
+            hint = Advice("if its machine has moved", move, "for a new machine, use another id", other_id)
             raise CtlError(
-                "refused", f"node {one.node_id} is part of cluster {name} already; nothing was written", hint=hint
+                "refused", f"node {one.node_id} is already part of cluster {name}; nothing was written", hint=hint
             )
         if not one.node_id and (owner := taken.get(one.management) or taken.get(one.raft)):
-            hint = Advice(Advice("name only new machines"), "for a new node at the same address", other_id)
-            message = f"node {owner.node_id} of cluster {name} is at {owner.short} already; nothing was written"
+            hint = Advice(Advice("list only the new machines"), "for a new node at the same address", other_id)
+            message = f"node {owner.node_id} of cluster {name} is already at {owner.short}; nothing was written"
             raise CtlError("refused", message, hint=hint)
 
 
@@ -225,7 +235,7 @@ def _copy_and_start(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
         + (" &" if one.is_local else f"   # on {one.host}")
         for one, place in pairs
     ]
-    return [*["Copy each folder to its machine:"] * bool(copies), *copies, "Start each node:", *starts]
+    return [*["Copy each directory to its machine:"] * bool(copies), *copies, "Start each node:", *starts]
 
 
 def _last_step(folder: CertificateFolder, machines: Sequence[Machine], *, is_formed: bool) -> list[Part]:
@@ -234,5 +244,5 @@ def _last_step(folder: CertificateFolder, machines: Sequence[Machine], *, is_for
         return ["Form the cluster:", Labelled("  ", Command("init", **context))]
     add = Command("member add", *(one.short for one in machines), voter=True, **context)
     replace = Command("replace-node", NODE, with_=machines[0].short, **context)
-    instead: list[Part] = ["Or put it in the place of a node that is gone:", Labelled("  ", replace)]
+    instead: list[Part] = ["Or use it to replace a node that is permanently lost:", Labelled("  ", replace)]
     return ["Add to the cluster:", Labelled("  ", add), *(instead if len(machines) == 1 else [])]

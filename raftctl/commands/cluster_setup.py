@@ -40,7 +40,7 @@ def init(
     ] = None,
     abort: Annotated[bool, typer.Option("--abort", help="Cancel an init that never completed.")] = False,
 ) -> None:
-    """Form a new cluster from its first members."""
+    """Form a new cluster from its initial members."""
     observed = session.observe()
     members = {} if abort else _members(session, member or [])
     cluster = observed.cluster
@@ -53,7 +53,7 @@ def init(
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
-        return f"Cluster {cluster} formed: {voters}" + (f"; node {leader} leads" if leader is not None else "")
+        return f"Cluster {cluster} formed: {voters}" + (f"; node {leader} is the leader" if leader is not None else "")
 
     def send() -> ActionReply:
         if abort:
@@ -63,9 +63,9 @@ def init(
 
     action = Action(
         name="init",
-        what=f"aborting the init of cluster {cluster}"
+        what=f"abort the init of cluster {cluster}"
         if abort
-        else f"init of cluster {cluster} with {node_list(sorted(members))}",
+        else f"initialise cluster {cluster} with {node_list(sorted(members))}",
         node=observed.statuses[0].node_id,
         requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
         tier=Tier.MILD,
@@ -81,7 +81,9 @@ def init(
 
 
 def _bind_context(session: Session) -> None:
-    """Bind a context that has no cluster yet to the new one, so that `cluster new` knows of it while its nodes are down."""
+    """Bind a context that has no cluster yet to the new cluster, so that `cluster new` knows the
+    cluster even while its nodes are down.
+    """
     name, entry = session.settings.context_name, session.settings.context
     if name and entry and session.settings.endpoints_are_of_context and not entry.cluster_id and recall(name) is None:
         answers = session.engine.statuses_at(session.settings.endpoints)
@@ -102,7 +104,8 @@ def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply |
 
 
 def _members(session: Session, given: list[str]) -> dict[int, Address]:
-    """Return the named members; without any, the nodes at the endpoints, which must all answer.
+    """Return the given members. If none is given, return the nodes at the endpoints, which must all
+    answer.
 
     Raises:
         CtlError: Two of them have the same id, or are set up for different clusters.
@@ -111,9 +114,9 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         return ask_members(session, given)
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     if observed.balancers and not observed.membership.configs:  # empty nodes do not know each other
-        message = f"{observed.balancers[0]} leads to several nodes, and some may not have been met; no cluster was formed"
+        message = f"{observed.balancers[0]} is a load balancer for several nodes, so raftctl may have missed some; no cluster was formed"
         raise CtlError(
-            "refused", message, hint=Advice("name each node at its own address", Command("init", member=[URL, URL]))
+            "refused", message, hint=Advice("give the direct address of each node", Command("init", member=[URL, URL]))
         )
     wrong = next((node for node in observed.nodes if node.is_misplaced), None)
     if wrong is not None and wrong.error is not None:
@@ -122,7 +125,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     names = {status.cluster: node.management for node in observed.nodes if (status := node.status) is not None}
     if len(names) > 1:
         detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
-        hint = "set the same cluster in every node.toml, and restart the nodes that you changed"
+        hint = "set the same cluster name in every node.toml, and restart the nodes that you changed"
         raise CtlError(
             "refused", f"the nodes are set up for different clusters: {detail}", hint=hint, rule_ids=["other_cluster"]
         )
@@ -132,8 +135,8 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
             "unreachable",
             f"these endpoints do not answer: {', '.join(silent)}",
             hint=Advice(
-                Advice("start their nodes, or name the members with --member"),
-                *("to correct a host of cluster new", Command("cluster new", observed.cluster, f"ID={HOST}")),
+                Advice("start those nodes, or list the members with --member"),
+                *("to correct a host that you gave to cluster new", Command("cluster new", observed.cluster, f"ID={HOST}")),
             ),
         )
     advertised = {
@@ -142,7 +145,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         if node.node_id is not None
     }
     if not all(address.raft and address.management for address in advertised.values()):
-        raise usage("the nodes do not report their addresses", "name them: --member ID=RAFT,URL")
+        raise usage("the nodes do not report their addresses", "give the addresses with --member ID=RAFT,URL")
     return advertised
 
 
@@ -207,7 +210,7 @@ def runtime_config_set(
 
     action = Action(
         name="runtime_config",
-        what=f"switching {', '.join(flags)} of node {chosen} of cluster {observed.cluster}",
+        what=f"change {', '.join(flags)} on node {chosen} of cluster {observed.cluster}",
         node=chosen,
         requested=requests.SetRuntimeConfig(**flags),
         tier=Tier.MILD if all(flags.values()) else Tier.MODERATE,
@@ -228,5 +231,5 @@ def _parse_flag(text: str) -> tuple[str, bool]:
     name = name.replace("-", "_")
     words = {"on": True, "true": True, "yes": True, "1": True, "off": False, "false": False, "no": False, "0": False}
     if name not in _FLAGS or not equals or value.lower() not in words:
-        raise usage(f"{text!r} is not a setting", f"write NAME=on or NAME=off; names are {', '.join(_FLAGS)}")
+        raise usage(f"{text!r} is not a setting", f"write NAME=on or NAME=off, where NAME is one of {', '.join(_FLAGS)}")
     return name, words[value.lower()]

@@ -1,4 +1,4 @@
-"""context, config: the clusters in the configuration file, and which one is the current."""
+"""context, config: the clusters in the configuration file, and which of them is current."""
 
 from __future__ import annotations
 
@@ -137,14 +137,16 @@ def add(
     if from_kubeadm:
         try:
             data["data_dir"] = directories_of(read_manifest(path))[0]
-            view.append(printable(f"the member of this machine keeps its data in {data['data_dir']}"))
+            view.append(printable(f"the member on this machine keeps its data in {data['data_dir']}"))
         except CtlError as error:
             session.output.warn(error.message, error.hint.under("to rebuild or restore members"))
     session.output.show("context", data, view, names=[name])
 
 
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
-    """Return URLs. A bare host at which no node answers yet stays as it is, so that its port is found later."""
+    """Return the URLs to store. A bare host at which no node answers yet is stored as it is, so that
+    its port can be found later.
+    """
     settings = session.settings
     found = session.ports_of_bare_hosts()
     flags, is_plain = session.flags, settings.endpoints[0].startswith("http:")
@@ -159,7 +161,7 @@ def _parse_driver(text: str) -> tuple[int, str]:
     node_id, equals, word = text.partition("=")
     if not equals or not node_id.isdecimal() or word not in {"http", "local", "manual"}:
         hint = "write --driver 3=http, 3=local or 3=manual; the command driver is set in the configuration file"
-        raise usage(f"--driver {text}: not a driver", hint)
+        raise usage(f"--driver {text}: not a valid driver", hint)
     return int(node_id), word
 
 
@@ -167,7 +169,7 @@ def absolute_file(path: Path | None, option: str) -> str | None:
     if path is None:
         return None
     if str(path) == STANDARD_INPUT:
-        raise usage(f"{option} -: a context needs a file", "write its path")
+        raise usage(f"{option} -: a context cannot read from standard input", "give the path of a file")
     return str(path_of(str(path), option, code="usage").absolute())
 
 

@@ -1,4 +1,4 @@
-"""context refresh: a context follows the members of its cluster, and takes other credentials."""
+"""context refresh: updates a context with the current members of its cluster, or with new credentials."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def refresh(session: Session) -> None:
         raise usage(
             "--endpoint replaces the context, so there is none to refresh",
             Advice(
-                Advice("leave it out"),
+                Advice("leave out --endpoint"),
                 *("if no endpoint of the context answers", Command("context remove", NAME)),
                 *("then", Command("context add", NAME, endpoint=URL)),
             ),
@@ -39,13 +39,13 @@ def refresh(session: Session) -> None:
         raise CtlError(
             "config",
             "no context is in use, so there is none to refresh",
-            hint=Advice("name one", Command("context refresh", c=NAME)),
+            hint=Advice("to choose a context", Command("context refresh", c=NAME)),
         )
     observed = session.observe_with_leader()
     session.check_name(observed.cluster)
     if observed.leader is None:
         message, hint = no_leader(observed)
-        raise CtlError("no_leader", f"{message}; the members are not known", hint=hint)
+        raise CtlError("no_leader", f"{message}, so the current members are unknown", hint=hint)
     members = sorted(observed.membership.nodes.items())
     named = session.settings.endpoints
     reached = {node.node_id: node.management for node in observed.nodes if node.status and node.management in named}
@@ -58,7 +58,7 @@ def refresh(session: Session) -> None:
     given = {name: getattr(session.flags, name) for name in _FILES}
     files = {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in given.items() if path is not None}
     parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
-    what = "; ".join(parts) or "its endpoints are the members already"
+    what = "; ".join(parts) or "its endpoints already match the members"
     if session.flags.dry_run:
         session.output.show(
             "plan", data, [f"context {name} would change: {what}", "Nothing was done: --dry-run."], names=[name]

@@ -1,4 +1,6 @@
-"""context export, import: hands a cluster's endpoints, its authority and one credential to a colleague."""
+"""context export, import: hands a cluster's endpoints, its CA certificate and one credential to a
+colleague.
+"""
 
 from __future__ import annotations
 
@@ -41,17 +43,17 @@ def export(
 ) -> None:
     """Write one file that gives a colleague access to the cluster.
 
-    It holds the endpoints and the authority of the context, and the credential that you name with
-    --cert or --token-file. Your own credential is not included.
+    The file holds the endpoints and the CA certificate of the context, and the credential that you pass
+    with --cert or --token-file. Your own credential is not included.
     """
     flags, settings = session.flags, session.settings
     name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file
     if name is None or entry is None:
-        raise usage("no context is in use, so there is none to export", "name one with -c NAME")
+        raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
     if source is None:
         make, pack = Command("cert client", NAME, role="operate"), Command("context export", cert=FILE)
         hint = Advice("make a certificate", make, "then export it", pack)
-        raise usage("name the colleague's credential with --cert or --token-file", hint)
+        raise usage("pass the colleague's credential with --cert or --token-file", hint)
     theirs = Settings(Flags(endpoint=settings.endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
     cert, key = (theirs.cert, theirs.key or theirs.cert) if flags.cert else (None, None)
     with as_config_error():
@@ -68,14 +70,14 @@ def export(
     )
     path = path_of(str(to or f"{source.stem.removeprefix('client-')}-{name}.toml"), "--to", code="usage")
     if str(path) == "-":
-        raise usage("--to -: the file holds a secret, which is not printed", "name a file")
+        raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
     if not flags.dry_run:
         write([NewFile(path, access.encoded())], replaces=_is_access_file(path), hint="name another file with --to")
     if settings.cacert is not None:
         _warn_if_not_admitted(session, CertificateFolder(settings.cacert.parent), source, files.chain, access.token)
     view: list[Part] = [f"would write {printable(str(path))}"]
     if not flags.dry_run:
-        said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. Its owner runs:"
+        said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
         view = [session.output.prose(said), Labelled("  ", Command("context import", path.name))]
     data = {"name": name, "file": str(path), "endpoints": list(access.endpoints)}
     session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
@@ -84,7 +86,9 @@ def export(
 def _warn_if_not_admitted(
     session: Session, folder: CertificateFolder, source: Path, chain: Sequence[Certificate], token: str
 ) -> None:
-    """Warn of a credential that the tokens file beside the authority lacks. The nodes may have another file."""
+    """Warn if the tokens file next to the CA lacks the credential. This is only a warning, as the nodes
+    may have a different file.
+    """
     hosts, digest = chain[0].hosts if chain else (), hashlib.sha256(token.encode()).digest()
     with suppress(CtlError):
         lines = folder.tokens()
@@ -93,7 +97,7 @@ def _warn_if_not_admitted(
 
 
 def _pem(certificates: Sequence[Certificate]) -> str:
-    """Return the certificates alone: their file may hold a key, too."""
+    """Return only the certificates, because their file may also hold a key."""
     return "".join(ssl.DER_cert_to_PEM_cert(one.der) for one in certificates)
 
 
@@ -106,13 +110,13 @@ def _is_access_file(path: Path) -> bool:
 @timeout_means(None)
 def import_context(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="A file of context export; - reads stdin.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="A file written by context export; - reads stdin.")],
     name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="Default: the name in the file.")] = None,
 ) -> None:
-    """Add a context from a file of context export.
+    """Add a context from a file written by context export.
 
-    The credential is stored beside the configuration file, so the file can be deleted afterwards.
-    Importing a later file of the same cluster replaces the credential and the endpoints.
+    The credential is stored next to the configuration file, so you can delete FILE afterwards.
+    Importing a newer file of the same cluster replaces the credential and the endpoints.
     """
     access = read_access(path_of(str(file), "FILE", code="usage"))
     try:
@@ -136,7 +140,9 @@ def import_context(
         if present is not None and not _may_replace(present, folder, endpoints, access.cacert):
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
             raise CtlError(
-                "refused", f"the context {name} exists already, and has another origin; nothing was changed", hint=hint
+                "refused",
+                f"context {name} already exists, and was not imported from a file of this cluster; nothing was changed",
+                hint=hint,
             )
         if session.flags.dry_run:
             session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
@@ -152,7 +158,7 @@ def import_context(
     is_current = Settings(Flags()).context_name == name
     data = {"name": name, "current": is_current, "endpoints": list(endpoints)}
     done = f"{'updated' if present else 'added'}: {name}{' (current)' * is_current}; its credential is in {folder}"
-    view: list[Part] = [printable(done), Advice("try it", Command("status", c=None if is_current else name))]
+    view: list[Part] = [printable(done), Advice("to try it", Command("status", c=None if is_current else name))]
     session.output.show("context", data, view, names=[name])
 
 
@@ -167,7 +173,7 @@ def _checked(access: AccessFile, file: Path) -> Credentials:
             client_context(found := read_credentials(*paths))
         except TlsFileError as error:
             message = f"{file}: a certificate or the key is damaged, or they do not belong together"
-            raise CtlError("config", message, hint="ask the cluster's admin to export it again") from error
+            raise CtlError("config", message, hint="ask the cluster's admin to export the file again") from error
     return found
 
 

@@ -1,4 +1,6 @@
-"""What `cert`, `token` and `cluster new` share: their folder, and the steps that follow a change of its files."""
+"""What `cert`, `token` and `cluster new` share: the certificate directory, and the steps that follow a
+change of its files.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +19,15 @@ from raftctl.session import Session
 
 
 def folder_at(session: Session, directory: Path | None) -> CertificateFolder:
-    """Return the folder that `--dir` names."""
+    """Return the certificate directory that `--dir` names."""
     path = Path(FOLDER) if directory is None else path_of(str(directory), "--dir", code="usage")
     return CertificateFolder(path, dry_run=session.flags.dry_run)
 
 
 def other_context(folder: CertificateFolder) -> dict[str, str]:
-    """Return the option that a command needs to reach the folder's cluster, if another context is the current one."""
+    """Return the option that selects the context of this directory's cluster, if that context is not
+    the current one.
+    """
     context = context_of(folder)
     return {} if context is None or context[0] == Settings(Flags()).context_name else {"c": context[0]}
 
@@ -52,28 +56,32 @@ def tell_copies(
     elif steps:
         tell(session, f"{what}:", steps)
         tell(
-            session, "The nodes need no restart. Check that all have loaded it:", Command("doctor", **other_context(folder))
+            session,
+            "The nodes need no restart. To check that they have loaded the change:",
+            Command("doctor", **other_context(folder)),
         )
 
 
 def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
     """Say what to do with a tokens file that has changed."""
     if not session.flags.dry_run and not has_admin(folder.tokens()):
-        session.output.warn(f"{folder.tokens_file} has no admin; with it nobody can change members or rebuild a node")
+        session.output.warn(f"{folder.tokens_file} has no admin, so members cannot be changed and nodes cannot be rebuilt")
     tell_copies(
         session, folder, f"{folder.tokens_file} has changed. Copy it to every node", lambda _one: [folder.tokens_file]
     )
 
 
 def tell_of_others(session: Session, folder: CertificateFolder, name: str, new: str) -> None:
-    """Name the credentials that an owner has besides the one with the id `new`."""
+    """Print the credentials that an owner has in addition to the one with the id `new`."""
     if others := [line.id for line in folder.tokens() if line.name == name and line.id != new]:
         heading = f"The earlier credentials of {name} stay valid. When they are no longer used, revoke them:"
         tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(others))))
 
 
 def tell_how_to_hand_over(session: Session, folder: CertificateFolder, certificates: Sequence[Path]) -> None:
-    """Print the commands that pack clients' certificates for their owners. That of the context is in use here."""
+    """Print the commands that pack clients' certificates for their owners. The context's own
+    certificate is left out.
+    """
     if (context := context_of(folder)) is not None:
         theirs = [path for path in certificates if str(path.absolute()) != context[1].cert]
         exports = [Command("context export", cert=path, **other_context(folder)) for path in theirs]

@@ -31,7 +31,7 @@ def up(
     base_port: Annotated[
         int,
         typer.Option(
-            "--base-port", metavar="PORT", help="HTTP port of node 1; the others follow. Peer ports are 100 higher."
+            "--base-port", metavar="PORT", help="HTTP port of node 1. Other nodes count up; raft ports are 100 higher."
         ),
     ] = 9101,
     tls: Annotated[bool, typer.Option("--tls", help="Create certificates, and require TLS.")] = False,
@@ -45,10 +45,10 @@ def up(
         session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
         return
     remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
-    with exclusive(path):  # two commands would both create it, or take each other's ports for taken
+    with exclusive(path):  # two commands would both create it, or each find its ports in use by the other
         sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
         if base_port not in {BASE_PORT, sandbox.base_port}:
-            message = f"the local cluster in {path} has its ports from {sandbox.base_port} on, not from {base_port}"
+            message = f"the ports of the local cluster in {path} start at {sandbox.base_port}, not at {base_port}"
             raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
         if tls and not sandbox.state.tls:
             message = f"the local cluster in {path} has no certificates"
@@ -71,15 +71,15 @@ def up(
 
 
 def _not_current() -> Advice:
-    """Return which cluster commands without -c go to: not to this one."""
-    written = f"context {CONTEXT} was written; the current one is still {read_config().current_context}"
-    return Advice(written, f"add -c {CONTEXT} to each command, or first", Command("context use", CONTEXT))
+    """Return the advice for the case that commands without -c still go to another cluster."""
+    written = f"context {CONTEXT} was written, but the current context is still {read_config().current_context}"
+    return Advice(written, f"add -c {CONTEXT} to each command, or first run", Command("context use", CONTEXT))
 
 
 def _started(numbers: list[int], nodes: int) -> str:
     if len(numbers) == nodes:
         return f"started {counted(nodes, 'node')}"
-    return f"started {node_list(numbers)}, the others were running," if numbers else "all nodes were running"
+    return f"started {node_list(numbers)} (the others were running)" if numbers else "all nodes were already running"
 
 
 def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
@@ -108,7 +108,7 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
     logs = ", ".join(str(sandbox.log_path(node)) for node in ill if node in sandbox.state.nodes)
     if not logs:
         doctor = Command("doctor", c=CONTEXT)
-        return Advice("for the fix", doctor, f"the logs are in {sandbox.directory}")
+        return Advice("to find the cause", doctor, f"the logs are in {sandbox.directory}")
     return Advice(f"see the log: {logs}", "to restart all nodes", Command("dev down"), "then", Command("dev up"))
 
 
@@ -175,7 +175,7 @@ def down(
     killed = [number for number in running if not sandbox.stop(number)]
     if killed:
         session.output.warn(
-            f"{node_list(killed, 'did not end by itself and was', 'did not end by themselves and were')} killed; see the log"
+            f"{node_list(killed, 'did not exit in time and was', 'did not exit in time and were')} killed; see the log"
         )
     text = f"stopped {counted(len(running), 'node')}" if running else "no node was running"
     if purge:

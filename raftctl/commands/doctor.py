@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -48,35 +48,31 @@ from raftctl.output.tables import Tone
 from raftctl.runbook.past_runs import open_runs
 from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
-from raftctl.text import printable
+from raftctl.text import counted, printable
 from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
-"""Between the two polls: several election timeouts, so that a node that keeps campaigning is
-noticed.
-"""
+"""The time between the two polls: several election timeouts, so that repeated elections are noticed."""
 
 
 def doctor(
     session: Session,
     all_contexts: AllContextsOption = False,
-    fix: Annotated[
-        bool, typer.Option("--fix", help="Carry out the fixes that are safe without a person, each as if it were typed.")
-    ] = False,
+    fix: Annotated[bool, typer.Option("--fix", help="Run the fixes that are safe to run unattended.")] = False,
     rebuild_interval: Annotated[
         str,
         typer.Option(
             "--rebuild-interval",
             metavar="TIME",
-            help="With --fix: a node that needed a rebuild more recently is left to a person.",
+            help="With --fix: do not rebuild a node twice within this time.",
         ),
     ] = "24h",
 ) -> None:
     """Find problems, and print the command that fixes each.
 
-    Exit code: 0 none found, 10 problems, 11 no quorum, 4 no node answers. With --fix it is that of
-    the diagnosis after the last fix.
+    Exit codes: 0 no problems, 4 no node answers, 10 problems, 11 no quorum. With --fix, the exit code
+    describes the cluster after the last fix.
     """
     interval_s = parse_duration(rebuild_interval, "--rebuild-interval", may_be_zero=True)
     if fix and (all_contexts or session.flags.override):
@@ -146,7 +142,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         context=session.settings.context_name,
         endpoints=session.settings.endpoints,
         are_endpoints_typed=not session.settings.endpoints_are_of_context,
-        clocks=_clocks(clocks),
+        clocks={node: Clock(*ahead_s) for node, ahead_s in clocks.items()},
         token_path=path,
         token_mode=mode,
         ending_certificates=_ending_certificates(session, now),
@@ -172,7 +168,9 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
 
 
 def _latest_certificates(session: Session, observed: Observation) -> dict[int, tuple[str, Path]]:
-    """Return when the certificate of each node begins that is beside the authority's key, and where its key is."""
+    """Return, for each node's certificate in the CA's directory, the start of its validity and its key
+    file.
+    """
     from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in  # noqa: PLC0415 (loads tomlkit)
 
     folder, found = CertificateFolder(folder_of(session.settings.cacert)), {}
@@ -194,7 +192,7 @@ def _living_cluster(session: Session, observed: Observation) -> Finding | None:
 
 
 def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
-    """Return the settings of the nodes that answer; None for an earlier version."""
+    """Return the settings of the nodes that answer. They are None for a node too old to report them."""
     found: dict[int, NodeSettings | None] = {}
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
         if isinstance(one, NodeSettings) or one.status == HTTPStatus.NOT_FOUND:
@@ -205,7 +203,7 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
 
 
 def _own_tokens(session: Session) -> list[TokenLine] | None:
-    """Return the lines of the tokens file beside the authority's key, if there is one."""
+    """Return the lines of the tokens file in the CA's directory, if there is one."""
     authority = session.settings.cacert
     if authority is None or authority.parent != folder_of(authority):
         return None
@@ -245,14 +243,11 @@ def _second_poll(session: Session) -> Observation | None:
         if not any(node.is_unknown for node in observed.nodes):
             return observed
     session.output.warn(
-        f"only one poll fitted into {session.timeout_s:g} s, so repeated elections, stuck membership changes and broken links "
-        "were not checked; use a longer --timeout"
+        f"there was time for only one poll in {session.timeout_s:g} s, so repeated elections, stuck membership changes "
+        "and broken links were not checked",
+        "use a longer --timeout",
     )
     return None
-
-
-def _clocks(measured: Mapping[int, tuple[float, float]]) -> dict[int, Clock]:
-    return {node: Clock(least, most) for node, (least, most) in measured.items()}
 
 
 def _token_file(session: Session) -> tuple[str, int | None]:
@@ -326,6 +321,6 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         lines.append("")
     if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
-    found = f"{count} finding{'s' if count != 1 else ''}" if count else "no problems"
+    found = counted(count, "finding") if count else "no problems"
     lines.append(f"{len(report.rules)} rules checked: {found}.")
     return lines

@@ -32,13 +32,13 @@ def history(
         int | None, typer.Option("--limit", min=1, metavar="N", help=f"The last N events; default: {_SHOWN} in a table.")
     ] = None,
 ) -> None:
-    """List elections, changes of members and operators' actions.
+    """List elections, membership changes and operators' actions.
 
-    The list is merged from the audit logs of all nodes that answer, and needs no leader. A run of a
-    runbook is one line; -o wide shows its steps. Needs the role operate.
+    The list is merged from the audit logs of all nodes that answer, and needs no leader. A runbook run
+    is one line; -o wide shows its steps. This command needs the role operate.
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
-        raise usage(f"--kind {wrong[0]} is none of {', '.join(KINDS)}")
+        raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
     now = datetime.now(UTC)
     begin = (
         ""
@@ -49,7 +49,9 @@ def history(
     logs.require_any(session)
     for node, log in logs.found.items():
         if not log.complete and str(log.items[0].get("at")) > begin:
-            session.output.warn(f"what node {node} recorded before {log.items[0].get('at')} is only in its audit.jsonl")
+            session.output.warn(
+                f"events that node {node} recorded before {log.items[0].get('at')} are only in its file audit.jsonl"
+            )
     is_complete = not session.output.warnings
     if _warn_of_clocks(session, [log.items for log in logs.found.values()], sorted(logs.found), begin):
         is_complete &= since is None
@@ -60,7 +62,7 @@ def history(
         events = _runs_folded(events)
     count = limit or (_SHOWN if session.output.for_people and since is None else len(events))
     if len(events) > count:
-        session.output.note(f"{counted(len(events) - count, 'earlier event')} left out; see --limit and --since")
+        session.output.note(f"{counted(len(events) - count, 'earlier event')} not shown; see --limit and --since")
     events = events[-count:]
     columns = [Column("TIME (UTC)", least=_SECONDS), Column("WHO"), Column("WHAT AND WHY")]
     rows: list[list[Cell | str]] = [[one.at[:_SECONDS].replace("T", " "), one.who or "-", _sentence(one)] for one in events]
@@ -71,22 +73,22 @@ def history(
 def _warn_of_clocks(
     session: Session, logs: Sequence[Sequence[Mapping[str, object]]], nodes: Sequence[int], begin: str
 ) -> bool:
-    """Warn of the last contradiction among the times since `begin`, and of clocks that are wrong now.
-    Return whether there was any.
+    """Warn if the times since `begin` contradict each other, or if a clock is wrong now. Return whether
+    there was a warning.
     """
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
     warnings = [str(max(conflicts))] if conflicts else []
     for node, (least, most) in session.client.clocks(nodes).items():
         if (apart_s := max(least, -most)) > _CLOCKS_APART_S:
             side = "ahead of" if least > 0 else "behind"
-            warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} that of this machine")
+            warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} this machine's clock")
     for text in warnings:
         session.output.warn(text)
     return bool(warnings)
 
 
 def _runs_folded(events: Sequence[Event]) -> list[Event]:
-    """Return the events with one for all actions of a run."""
+    """Return the events, with all actions of a run folded into one event."""
     folded: dict[object, Event] = {}
     for place, one in enumerate(events):
         if one.kind == "action" and one.run:

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
-from raftctl.actions.key_requests import count_keys, pages, until_decided
+from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.cluster.models import WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument
@@ -30,7 +30,7 @@ _ON_TERMINAL = 1000
 """The keys of one page, so that the first ones are drawn at once."""
 _TRY_FOR_S = 10.0
 """Long enough for an election and a slow disk; --timeout changes it."""
-_LONGER = "a longer --timeout retries it, and the write still happens only once"
+_LONGER = "with a longer --timeout, the write is retried, and still takes effect only once"
 
 
 @timeout_means(_TRY_FOR_S)
@@ -40,7 +40,7 @@ def put(
     value: Annotated[str | None, typer.Argument(metavar="[VALUE]", help="Value; - reads stdin.")] = None,
     file: Annotated[Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file.")] = None,
     if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if this is the revision of the key.")
+        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if the key has this revision.")
     ] = None,
     if_absent: Annotated[bool, typer.Option("--if-absent", help="Only if the key does not exist.")] = False,
 ) -> None:
@@ -70,7 +70,7 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         session.output.show("plan", {"key": key}, [f"would delete {key}"], names=[key])
         return
     _check_cluster_name(session)
-    if if_revision is None and not _exists(session, key):
+    if if_revision is None and read_key(session, typed_bytes(key)) is None:
         data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
         session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
         if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
@@ -80,17 +80,6 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         session, key, lambda: session.client.kv_delete(typed_bytes(key), revision=if_revision, request_id=request_id)
     )
     _show_write(session, key, "deleted", reply)
-
-
-def _exists(session: Session, key: str) -> bool:
-    """Whether the key exists, by a linearizable read."""
-    try:
-        until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency="linearizable"))
-    except CtlError as error:
-        if error.code != "key_not_found":
-            raise
-        return False
-    return True
 
 
 @timeout_means(_TRY_FOR_S)
@@ -127,7 +116,8 @@ def list_keys(
 ) -> None:
     """List keys and values, in byte order.
 
-    With -o name no value is read. A long list is read in pages, each at a moment of its own.
+    With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
+    moment.
     """
     _check_consistency(consistency)
     if count and limit is not None:
@@ -148,7 +138,7 @@ def list_keys(
             left = left and left - len(page.rows or page.keys)
             if left == 0 and page.next is not None:
                 ending["complete"] = False
-                session.output.warn(f"there are more keys than {limit}")
+                session.output.warn(f"only the first {limit} keys are shown (--limit)")
             yield Page(names=_texts(page.keys)) if is_names else _page(page.rows, for_people=session.output.for_people)
 
     columns = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
@@ -213,7 +203,7 @@ def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> W
         if error.code == "unclear_answer":
             error.add_hint("then check with", session.changes.check_with)
         elif error.outcome_unknown:
-            hint = Advice("it may have been carried out; check with", session.changes.check_with, _LONGER)
+            hint = Advice("the write may have taken effect; check with", session.changes.check_with, _LONGER)
             raise CtlError(error.code, error.message, hint=hint, status=error.status, leader=error.leader) from error
         raise
     session.changes.seen()
@@ -228,7 +218,7 @@ def _show_write(session: Session, key: str, verb: str, reply: WriteReply) -> Non
 
 def _check_consistency(word: str) -> None:
     if word not in {"linearizable", "lease", "stale"}:
-        raise usage(f"--consistency {word} is none of linearizable, lease, stale")
+        raise usage(f"--consistency {word} is not one of linearizable, lease, stale")
 
 
 def _text(value: bytes) -> str | None:

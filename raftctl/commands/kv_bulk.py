@@ -1,5 +1,5 @@
-"""kv delete, export and import: the commands that may change or copy many keys. Those below
-raftctl/ are always left out.
+"""kv delete, export and import: the commands that may change or copy many keys. Keys below raftctl/ are
+always left out.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raftctl.text import counted, for_shell, printable, typed_bytes
 _each_request = timeout_means(10.0, "Time for each request")
 _MANY_KEYS: Final = 100
 """From this number on, an import that replaces most keys of the cluster needs the cluster's name."""
-_LEFT_OUT: Final = "left out, as they belong to raftctl"
+_LEFT_OUT: Final = "skipped (they belong to raftctl)"
 
 
 @_each_request
@@ -43,13 +43,14 @@ def delete(
     key: Annotated[str | None, typer.Argument(metavar="[KEY]")] = None,
     prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix.")] = None,
     if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if this is the revision of the key.")
+        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if the key has this revision.")
     ] = None,
 ) -> None:
-    """Delete a key, or all keys with a prefix. Exit code 0 also if there is none.
+    """Delete a key, or all keys with a prefix.
 
-    --prefix shows a plan, and deletes only the keys in it, in batches. One that is written meanwhile
-    is skipped and listed (exit 10). An empty prefix also needs --override not-all-keys.
+    The exit code is 0 even if there is no such key. --prefix shows a plan, and deletes only the keys in
+    that plan, in batches. A key that a client writes in the meantime is skipped and listed (exit code
+    10). An empty prefix also needs --override not-all-keys.
     """
     if key is not None and prefix is None:
         delete_one(session, key, if_revision)
@@ -88,8 +89,8 @@ def export(
 ) -> None:
     """Write keys and values as lines of JSON, for kv import.
 
-    The keys are read in pages. If the cluster takes writes meanwhile, a warning says that they may
-    be of different moments; backup save has one moment.
+    The keys are read in pages, so the export is not a snapshot of one moment. raftctl warns if the
+    cluster took writes during the export. For a consistent copy, use backup save.
     """
     path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
     check_absent([path] if path else [], "name another file")
@@ -135,7 +136,7 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
         bar.finish()
     is_consistent = number == 1 or (before is not None and before == _committed(session))
     if not is_consistent:
-        session.output.warn("the cluster may have taken writes meanwhile, so keys may be of different moments")
+        session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
     return {"keys": writer.count, "consistent": is_consistent}
 
 
@@ -151,10 +152,10 @@ def import_keys(
     file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Lines of JSON; - reads stdin.")],
     missing: Annotated[bool, typer.Option("--missing", help="Only keys that the cluster does not have.")] = False,
 ) -> None:
-    """Write the keys and values in a file of kv export.
+    """Write the keys and values from a file of kv export.
 
-    The whole file is checked, and a plan shown, before the first write. Keys are written in batches;
-    one that a client changes meanwhile is skipped and listed (exit 10). No key is deleted.
+    The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
+    A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
     """
     added, replaced, kept, own = Keys(), Keys(), Keys(), Keys()
     seen = Completeness()
@@ -170,14 +171,14 @@ def import_keys(
         session.deadline.restart()
         cluster = session.observe_with_leader().cluster
         is_most = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
-        remarks = _lines({"left as they are": kept, _LEFT_OUT: own})
+        remarks = _lines({"left unchanged": kept, _LEFT_OUT: own})
         plan = Plan(
             name="import_keys",
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
             findings=[_whole_export(session, seen, name)],
-            steps=[*_lines({"added": added, "overwritten (--missing keeps those)": replaced}), *remarks],
+            steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
         _carry_out(session, plan, changes, "kv import", remarks)
@@ -187,15 +188,21 @@ def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
     """Return whether no export in the file was cut off. An empty file is only a warning."""
     if not seen.keys:
         session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
-    measured = f"the export ends after {counted(seen.keys, 'key')}, without its last line" if seen.is_cut else "not cut off"
+    measured = (
+        f"the export ends after {counted(seen.keys, 'key')}, without its last line"
+        if seen.is_cut
+        else "the export is complete"
+    )
     hint = "export the keys again; to import this part anyway, add --override whole-export"
-    return finding("whole-export", not seen.is_cut, measured, "an export that was not cut off", hint=hint, overridable=True)
+    return finding("whole-export", not seen.is_cut, measured, "a complete export", hint=hint, overridable=True)
 
 
 def _with_present(
     session: Session, rows: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
-    """Yield sorted keys and values with what the cluster has now. Its keys in the gaps are not read."""
+    """Yield the sorted keys and values, each with the value and revision that the cluster has now. Keys
+    between them are not read.
+    """
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}
     for key, value in rows:
@@ -221,7 +228,7 @@ def _carry_out(session: Session, plan: Plan, changes: Changes, command: str, rem
         session.exit_code = ExitCode.DEGRADED
     view = [
         f"{done}: {counted(count, 'key')}",
-        *(f"  {line}" for line in _lines({"skipped, changed meanwhile": raced}) + remarks),
+        *(f"  {line}" for line in _lines({"skipped (changed by a client in the meantime)": raced}) + remarks),
     ]
     data = {done: count, "skipped": raced.names, "skipped_count": raced.count}
     session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])

@@ -16,10 +16,9 @@ from raftctl.actions.perform import perform, perform_in_turn
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import client_of
 from raftctl.commands.member_addresses import ask_member, ask_members
-from raftctl.commands.options import NodeArgument
+from raftctl.commands.options import NodeArgument, NodesArgument
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -34,13 +33,15 @@ def add(
 ) -> None:
     """Add nodes as learners, and wait until they have caught up.
 
-    Their processes must be running, with empty data directories. On etcd: NAME=PEER-URL; start the
-    member afterwards, with the options that are printed.
+    The nodes must be running, with empty data directories. On etcd, pass NAME=PEER-URL, and start the
+    member afterwards with the options that are printed.
     """
     if session.settings.engine is Engine.ETCD:
         if voter or len(member) > 1:
-            hint = Advice("add one, start it, then", Command("member promote", NODE))
-            raise usage("etcd adds one learner at a time, which is started afterwards", hint)
+            hint = Advice("add one member and start it, then", Command("member promote", NODE))
+            raise usage(
+                "etcd can add only one learner at a time, and that member must be started before it is promoted", hint
+            )
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member[0])])
         return
     members = ask_members(session, member)
@@ -66,24 +67,20 @@ def add(
 
 def set_address(
     session: Session,
-    member: Annotated[str, typer.Argument(metavar="URL", help="Its new URL; before it has moved: ID=RAFT,URL.")],
+    member: Annotated[
+        str, typer.Argument(metavar="URL", help="The node's new URL, or ID=RAFT,URL if it has not moved yet.")
+    ],
 ) -> None:
     """Change the addresses of a member that has moved.
 
-    Restart the node on its new addresses before or after; the others reconnect. Without a leader,
-    see raft-engine set-address.
+    Restart the node on its new addresses before or after this command; the other nodes reconnect. If
+    the cluster has no leader, use raft-engine set-address.
     """
     node, address = ask_member(session, member)
     perform(session, [membership.set_address(session, observe_settled(session, full_timeout_for=()), node, address)])
 
 
-def promote(
-    session: Session,
-    node: Annotated[
-        list[int],
-        typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes),
-    ],
-) -> None:
+def promote(session: Session, node: NodesArgument) -> None:
     """Turn learners that have caught up into voters."""
     observe = functools.partial(observe_settled, session)
     perform(
@@ -96,15 +93,10 @@ def demote(session: Session, node: NodeArgument) -> None:
     perform(session, [membership.demote(session, observe_settled(session), node)])
 
 
-def remove(
-    session: Session,
-    node: Annotated[
-        list[int], typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes)
-    ],
-) -> None:
+def remove(session: Session, node: NodesArgument) -> None:
     """Remove voters or learners. Their processes keep running.
 
-    Several are removed one at a time: first those that are down, and the leader last.
+    Several nodes are removed one at a time: first those that are down, and the leader last.
     """
     planned = observe_settled(session)
     nodes = sorted({*node}, key=lambda one: (planned.is_up(one), planned.leads(one), one))

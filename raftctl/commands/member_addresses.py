@@ -1,7 +1,7 @@
-"""The id and addresses of a node that is to be a member: what was typed, and what the node says.
+"""Finds the id and addresses of a future member, from what was typed and what the node reports.
 
-A host or a URL is enough, as the node knows the rest. `ID=RAFT,URL` is for a node that does not run yet, or
-that others reach at addresses that it does not advertise.
+A host or a URL is enough, because the node knows the rest. `ID=RAFT,URL` is for a node that is not
+running yet, or that its peers reach at addresses that it does not advertise.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
-_OTHERWISE: Final = "name it with its id and addresses: ID=RAFT,URL"
+_OTHERWISE: Final = "give the node's id and addresses: ID=RAFT,URL"
 
 
 class _Named(msgspec.Struct, frozen=True):
-    """A node as it was typed. `url` may lack its scheme. `raft` empty: the node is asked."""
+    """A node as it was typed. `url` may lack its scheme. If `raft` is empty, the node is asked for it."""
 
     url: str
     node: int | None = None
@@ -50,7 +50,7 @@ def _parse(text: str) -> _Named:
                 return _Named(url, int(node), raft)
             if not comma and (url := _with_port(raft)) != raft:  # a port could be either of the two
                 return _Named(url, int(node))
-    hint = "write its host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
+    hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
     raise usage(f"{text!r} is not the address of a node", hint)
 
 
@@ -98,7 +98,7 @@ def ask_members(session: Session, texts: Sequence[str]) -> dict[int, Address]:
 def _check_distinct(nodes: list[int]) -> None:
     twice = [node for node in nodes if nodes.count(node) > 1]
     if twice:
-        raise usage(f"node {twice[0]} is named twice", "every node needs an id of its own")
+        raise usage(f"node {twice[0]} is named twice", "every node needs its own id")
 
 
 def _ask(session: Session, named: _Named) -> tuple[int, Address]:
@@ -109,7 +109,7 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     if named.node is None or not named.raft:
         node, address = _advertised(_await_status(session, client, asked), asked)
         if named.node not in {None, node}:
-            raise usage(f"node {node} answers at {asked}, not node {named.node}", "name the host alone")
+            raise usage(f"node {node} answers at {asked}, not node {named.node}", "give only the host, without an id")
         return node, address
     status = client.statuses_at([asked])[asked]
     if isinstance(status, NodeStatus) and status.node_id != named.node:
@@ -131,7 +131,7 @@ def _members_of_context(session: Session) -> list[NodeStatus]:
 
 
 def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatus:
-    """A node that does not answer may have been started a moment ago.
+    """Return the status of a node, and wait a while if the node may still be starting.
 
     Raises:
         CtlError: The node does not answer in time.
@@ -140,10 +140,10 @@ def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatu
     status = client.statuses_at([url])[url]
     while isinstance(status, CtlError):
         if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
-            message = f"the node cannot be asked for its addresses: {status.message}"
+            message = f"cannot ask the node for its addresses: {status.message}"
             is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)  # its address would be useless
             otherwise = None if is_not_trusted else f"or {_OTHERWISE}"
-            raise CtlError(status.code, message, hint=Advice(status.hint or "start it", otherwise))
+            raise CtlError(status.code, message, hint=Advice(status.hint or "start the node", otherwise))
         if not is_noted:
             session.output.note(f"waiting up to {starting.seconds:g} s for {url}")
             is_noted = True
@@ -152,7 +152,7 @@ def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatu
 
 
 def _advertised(status: NodeStatus, url: str) -> tuple[int, Address]:
-    """Return what a node says of itself; with https, if raftctl speaks nothing else.
+    """Return the id and the addresses that a node advertises.
 
     Raises:
         CtlError: It does not say.

@@ -42,12 +42,14 @@ NodeArgument = Annotated[
     int,
     typer.Argument(min=1, metavar="NODE", help="Node id or host; on etcd, a member's name.", autocompletion=complete_nodes),
 ]
+NodesArgument = Annotated[
+    list[int], typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes)
+]
+BackupArgument = Annotated[Path, typer.Argument(metavar="FILE|-", help="The backup file; - reads stdin.")]
 ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
 ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
-AllOption = Annotated[bool, typer.Option("--all", help="Every node that answers; exit 10 if a member does not answer.")]
-AllContextsOption = Annotated[
-    bool, typer.Option("--all-contexts", help="One line for the cluster of each context, worst first.")
-]
+AllOption = Annotated[bool, typer.Option("--all", help="Every node. The exit code is 10 if one is unreachable.")]
+AllContextsOption = Annotated[bool, typer.Option("--all-contexts", help="Show one line for each context, worst first.")]
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY")]
 ConsistencyOption = Annotated[str, typer.Option("--consistency", metavar="LEVEL", help="linearizable, lease or stale.")]
 DirOption = Annotated[
@@ -63,7 +65,9 @@ CertDirOption = Annotated[
 ]
 DaysOption = Annotated[
     int | None,
-    typer.Option("--days", min=1, metavar="N", help="Validity; default: as before, or CA 3650, node 365, client 90."),
+    typer.Option(
+        "--days", min=1, metavar="N", help="Days of validity; default: as before, or CA 3650, node 365, client 90."
+    ),
 ]
 RenewOption = Annotated[bool, typer.Option("--renew", help="Overwrite the existing files.")]
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="Run id.", autocompletion=complete_runs)]
@@ -105,9 +109,9 @@ def _common(
         str | None, typer.Option("--confirm", metavar="NAME", help="Cluster name; required for dangerous actions.")
     ] = None,
     no_input: Annotated[bool, typer.Option("--no-input", help="Never ask; fail instead.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its rules; change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its checks; change nothing.")] = False,
     override: Annotated[
-        list[str] | None, typer.Option("--override", metavar="RULE", help="Continue although this rule fails; repeatable.")
+        list[str] | None, typer.Option("--override", metavar="RULE", help="Continue even if this check fails; repeatable.")
     ] = None,
     reason: Annotated[
         str | None, typer.Option("--reason", metavar="TEXT", help="Reason, kept in the journal and the audit logs.")
@@ -122,7 +126,7 @@ def _common(
     ] = None,
     engine: Annotated[
         Engine | None,
-        typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="What the cluster runs: raft or etcd."),
+        typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="The cluster's engine: raft or etcd."),
     ] = None,
     user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="etcd user name.")] = None,
     password_file: Annotated[
@@ -135,7 +139,7 @@ def _common(
     ] = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print no notes on stderr.")] = False,
     verbose: Annotated[
-        bool, typer.Option("--verbose", "-v", help="Print every request, and every rule of a plan, on stderr.")
+        bool, typer.Option("--verbose", "-v", help="Print every request, and every check of a plan, on stderr.")
     ] = False,
     progress: Annotated[
         bool, typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON.")
@@ -199,7 +203,7 @@ def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callab
 def with_session(function: Callable[..., None], path: str) -> Callable[..., None]:
     """Return `function(session, …)` as the command `path`, with its own options and the common ones.
 
-    As the callback of a group it only takes the common options when a command of the group follows.
+    As the callback of a group, the command only reads the common options if a subcommand follows.
     """
 
     @functools.wraps(function)
@@ -209,7 +213,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
         run.begin(_common(**common))
         other = options.pop(_OTHER_FORM, None)
         if other and other != options[nodes[0].name]:
-            raise usage("the node is named twice", "name it once: as NODE, or with --node")
+            raise usage("the node is named twice", "give it either as NODE or with --node")
         if typer_context.invoked_subcommand is None:
             run.session.changes.typed = _as_typed(typer_context, path, options, run.session.flags)
             run.call(path, function, options)
@@ -229,8 +233,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
 
 
 def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
-    """Return the command for the audit logs: without the common options but `--override`, and without the
-    values of `--set`, which may be secret.
+    """Return the command line for the audit logs. It lacks the common options except `--override`, and
+    the values of `--set`, which may be secret.
     """
     arguments, options = [], {}
     for one in ctx.command.params:
@@ -288,8 +292,8 @@ def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., Non
 def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     """Replace Typer's checks of a value with those of raftctl.
 
-    Typer takes `1.000` for 1, where it may mean a thousand, and calls an unreadable file a usage
-    error, where the command has a better message and exit code.
+    Typer reads `1.000` as 1, although it may mean a thousand. Typer also reports an unreadable file as
+    a usage error, where the command has a better message and exit code.
     """
     kind, *metadata = typing.get_args(parameter.annotation)
     option = copy.copy(metadata[0])

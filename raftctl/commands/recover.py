@@ -1,4 +1,4 @@
-"""recover plan, recover finish: a cluster that lost its majority for good."""
+"""recover plan, recover finish: recovers a cluster that has permanently lost its majority."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _CATCH_UP_S: Final = 900.0
 _PLAN: Final = Command("recover plan", REPORT, to=FILE)
 
 
-@timeout_means(TIMEOUT_S, "Time to check whether the lost nodes answer")
+@timeout_means(TIMEOUT_S, "How long to check whether the lost nodes answer")
 def plan(
     session: Session,
     report: Annotated[
@@ -38,13 +38,13 @@ def plan(
     ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="FILE", help="Write the plan to a new file.")] = None,
     skip_damaged: Annotated[
-        bool, typer.Option("--skip-damaged", help="If the newest data is damaged, go on without the damaged keys.")
+        bool, typer.Option("--skip-damaged", help="If the newest data is damaged, continue without the damaged keys.")
     ] = False,
 ) -> None:
     """Plan the recovery of a cluster that lost its majority.
 
-    Changes nothing. The nodes must be stopped. raft-engine new-cluster carries out the plan on each
-    of them.
+    This command changes nothing. The surviving nodes must be stopped. raft-engine new-cluster then
+    carries out the plan on each of them.
     """
     plan_recovery(session, report, _reasons(lost or []), to, skip_damaged=skip_damaged)
 
@@ -54,24 +54,24 @@ def _reasons(given: list[str]) -> dict[int, str]:
     for text in given:
         node, equals, why = text.partition("=")
         if not node.isdecimal() or int(node) < 1 or not equals or not why.strip():
-            raise usage(f"--lost {text}: not NODE=WHY", 'say why, as in --lost 2="disk destroyed"')
+            raise usage(f"--lost {text}: expected NODE=WHY", 'give a reason, as in --lost 2="disk destroyed"')
         reasons[int(node)] = why.strip()
     return reasons
 
 
-@timeout_means(_CATCH_UP_S, "Time for planning, and for the new nodes to catch up")
+@timeout_means(_CATCH_UP_S, "How long to wait for the new nodes to catch up")
 def finish(
     session: Session,
     plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="Plan file from `raftctl recover plan`.")],
     add: Annotated[
         list[str] | None,
-        typer.Option("--add", metavar="URL", help="An empty node in place of a lost one, also as ID=RAFT,URL; repeatable."),
+        typer.Option("--add", metavar="URL", help="An empty node that replaces a lost one (or ID=RAFT,URL); repeatable."),
     ] = None,
 ) -> None:
     """Add the remaining voters to a recovered cluster.
 
-    The surviving nodes and those of --add become voters, and their data is compared. Repeat it
-    to add more nodes; no voter is removed.
+    The surviving nodes and the nodes given with --add become voters, and their data is compared. Repeat
+    the command to add more nodes. No voter is removed.
     """
     recovery = read_plan(plan_file)
     members = {
@@ -82,8 +82,8 @@ def finish(
     members |= ask_members(session, add or [])
     if members.keys() <= {recovery.chosen}:
         raise usage(
-            f"cluster {recovery.cluster} has the one voter that is left, node {recovery.chosen}, and no other is named",
-            "start empty nodes in place of the lost ones, and name them: --add URL",
+            f"there is no node to add: node {recovery.chosen} is the only survivor of cluster {recovery.cluster}",
+            "start an empty node for each lost one, and pass it with --add URL",
         )
     params = GrowParams(
         cluster_id=recovery.new_cluster_id, first=recovery.chosen, members=members, timeout_s=session.timeout_s
@@ -99,7 +99,7 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
     """Check that the plan was carried out.
 
     Raises:
-        CtlError: `refused`, the node to go on with still belongs to the old cluster.
+        CtlError: `refused`, the chosen node still belongs to the old cluster.
     """
     for status in session.engine.statuses_at(urls).values():
         if isinstance(status, NodeStatus) and (status.node_id, status.cluster_id) == (
@@ -108,8 +108,13 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
         ):
             raise CtlError(
                 "refused",
-                f"node {recovery.chosen} still belongs to the old cluster: the plan was not carried out; nothing was changed",
-                hint=Advice(f"it was started after its report, so {plan_file} is out of date", TO_REPORT, "then", _PLAN),
+                f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out; nothing was changed",
+                hint=Advice(
+                    f"the node was started after its report was made, so {plan_file} is out of date",
+                    TO_REPORT,
+                    "then",
+                    _PLAN,
+                ),
                 rule_ids=["all-prepared"],
             )
 

@@ -16,7 +16,7 @@ def list_snapshots(session: Session) -> None:
     rows: list[list[Cell | str]] = []
     for item in items:
         shown = [in_words(_shown(item[name])) for name in ("last_log_id", "entries_since", "log_begins", "state_bytes")]
-        note = Cell(str(item["error"]), Tone.BAD) if item["error"] else "being built" if item["building"] else ""
+        note = Cell(str(item["error"]), Tone.BAD) if item["error"] else "in progress" if item["building"] else ""
         rows.append([_shown(item["node"]), *shown, note])
     columns = [Column("NODE", right=True), Column("SNAPSHOT"), Column("ENTRIES SINCE", right=True)]
     columns += [Column("LOG BEGINS", right=True), Column("STATE BYTES", right=True), Column("NOTE")]

@@ -49,7 +49,9 @@ def status(
             raise naming_unfinished(no_answer_error(observed), open_runs(session, observed))
         return
     if session.settings.output is OutputFormat.JSON:
-        raise usage("-o json writes one document, and --watch does not end", "use -o jsonl: one document per line")
+        raise usage(
+            "-o json writes one document, but --watch writes many", "use -o jsonl, which writes one document per line"
+        )
     every_s = parse_duration(interval, "--interval")
     limit = session.flags.timeout
     _watch(session, every_s, math.inf if limit is None else parse_duration(limit, "--timeout", may_be_zero=True))
@@ -116,7 +118,7 @@ def health(
 ) -> None:
     """Check the health of the cluster.
 
-    Exit code: 0 healthy, 10 degraded, 11 no quorum, 4 no node answers.
+    Exit codes: 0 healthy, 4 no node answers, 10 degraded, 11 no quorum.
     """
     if all_contexts:
         _show_all(session, is_alone=not wait)
@@ -144,7 +146,11 @@ def health(
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:
         waited_s = session.timeout_s
-        session.output.note(f"not healthy within {waited_s:g} s" if waited_s else "not healthy; polled once (--timeout 0)")
+        session.output.note(
+            f"the cluster did not become healthy within {waited_s:g} s"
+            if waited_s
+            else "the cluster is not healthy (polled once: --timeout 0)"
+        )
     errors = [node.error for node in observed.nodes if node.error is not None]
     if not observed.statuses and any(error.code in {"unauthorized", "forbidden"} for error in errors):
         raise CtlError(errors[0].code, errors[0].detail, hint=CREDENTIALS_HINT)
@@ -152,7 +158,9 @@ def health(
 
 def _show_all(session: Session, *, is_alone: bool) -> None:
     if not is_alone:
-        raise usage("--all-contexts polls once", "repeat it, for example with the program watch")
+        raise usage(
+            "--all-contexts cannot be combined with --watch or --wait", "to repeat the command, run it under watch(1)"
+        )
 
     def judge(of_context: Session) -> tuple[Observation, Health]:
         observed = of_context.client.observe()

@@ -1,7 +1,7 @@
-"""support-bundle: one archive with what somebody else needs to understand the state of a cluster.
+"""support-bundle: one archive with what a colleague needs to understand the state of a cluster.
 
-It holds only replies that have no secrets and no values. Of raftctl's own configuration it has
-nothing, as the commands of a driver may contain passwords.
+The archive holds only replies without secrets or stored values. It has none of raftctl's own
+configuration, because the commands of a driver may contain passwords.
 """
 
 from __future__ import annotations
@@ -39,19 +39,21 @@ _OTHER_NAME = "name another file"
 def support_bundle(
     session: Session,
     file: Annotated[
-        Path | None, typer.Argument(metavar="[FILE]", help="The archive; -: stdout; default: raftctl-support-TIME.tar.gz.")
+        Path | None,
+        typer.Argument(metavar="[FILE]", help="The archive, or - for stdout; default: raftctl-support-TIME.tar.gz."),
     ] = None,
 ) -> None:
     """Collect status, doctor, history, settings and metrics in an archive.
 
-    It has no token, private key or stored value, but it has addresses, the names of clients, and
-    what was given as --reason. What cannot be collected is named, here and in manifest.json.
+    The archive has no tokens, private keys or stored values. It does have addresses, client names, and
+    the texts given with --reason. Anything that cannot be collected is listed here and in
+    manifest.json.
     """
     folder = f"raftctl-support-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")
     is_piped = str(path) == "-" and not session.flags.dry_run
     if is_piped and sys.stdout.isatty():
-        raise usage("- writes the archive to standard output, which is a terminal", "name a file, or use a pipe")
+        raise usage("- means standard output, but that is a terminal", "name a file, or use a pipe")
     check_absent([] if is_piped else [path], _OTHER_NAME)
     session.warns_of_credentials = False  # the diagnosis has them
     observed = session.client.observe()
@@ -79,7 +81,9 @@ def support_bundle(
 
 
 def _without_keys(log: AuditLines) -> AuditLines:
-    """Return an audit log without the keys in its paths: a large value of an import is written by itself."""
+    """Return an audit log without the keys in its paths. An import writes a large value in a request of
+    its own, whose path has the key.
+    """
     lines = (line | {"path": "/v1/kv/…"} if str(line.get("path")).startswith("/v1/kv/") else line for line in log.items)
     return AuditLines(tuple(lines), log.complete)
 

@@ -31,7 +31,7 @@ from raftctl.output.folding import Verbatim
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
-from raftctl.text import listed, printable
+from raftctl.text import counted, listed, printable
 
 
 @timeout_means(None)
@@ -42,14 +42,15 @@ def create(
     ],
     name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
     to: Annotated[
-        Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: stdout.")
+        Path | None,
+        typer.Option("--to", metavar="FILE", help="New file for the token, or - for stdout; default: NAME.token."),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Create a token, and add it to certs/tokens.
 
-    The token itself is written to a file that only you can read. Nodes store only its hash: that
-    line is printed, and added to the tokens file if its directory exists.
+    The token is written to a file that only you can read. Nodes store only its hash. The line with the
+    hash is printed, and is added to the tokens file if the certificate directory exists.
     """
     if name in ROLES and role not in ROLES:
         raise usage("the role comes first", Command("token create", name, role))
@@ -65,7 +66,7 @@ def create(
         session.output.show("plan", {"file": str(path)}, [text], names=[path])
         return
     if is_piped and sys.stdout.isatty():
-        raise usage("--to - writes the token to standard output, which is a terminal", "name a file, or use a pipe")
+        raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
     with folder.together() if is_added else nullcontext():
         if not is_piped:
@@ -73,7 +74,7 @@ def create(
                 one for number in itertools.count(2) if not (one := path.with_name(f"{name}-{number}.token")).exists()
             )
             again = Command("token create", role, name, to=free, dir=directory)
-            folder.write([NewFile(path, secret)], hint=Advice("for a second token, while the first stays valid", again))
+            folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if is_added:
             folder.change_tokens(add=[created.line])
     if is_piped:
@@ -87,11 +88,13 @@ def create(
         tell_of_tokens(session, folder)
         tell_of_others(session, folder, name, created.line.id)
     else:
-        session.output.note(f"there is no {folder.tokens_file} here; add the line to the tokens file that the nodes have")
+        session.output.note(f"there is no {folder.tokens_file} here, so add the line to the tokens file on each node")
 
 
 class _Row(NamedTuple):
-    """One credential. `id` None: a token whose hash is not known here. `certificate` None: a token."""
+    """One credential. `id` is None for a token whose hash is not known here. `certificate` is None for
+    a token.
+    """
 
     id: str | None
     name: str
@@ -106,8 +109,9 @@ def _row(line: TokenLine) -> _Row:
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """List every token and client certificate, with the id that revokes it.
 
-    Reads certs/tokens. Without that file, or with --context or --endpoint, asks the nodes. Nodes reveal
-    nothing of a token's hash, so its id is shown only for nodes that have the file that is here.
+    The list comes from certs/tokens. If that file is missing, or with --context or --endpoint, it comes
+    from the nodes. Nodes never reveal a token's hash, so a token's id is shown only for nodes whose
+    tokens file equals the local one.
     """
     folder = folder_at(session, directory)
     asks = directory is None and (session.flags.context or session.flags.endpoint or not folder.tokens_file.exists())
@@ -127,7 +131,9 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
         "tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one, _ in found))
     )
     if not asks:
-        session.output.note(Advice(f"from {folder.tokens_file}; to see whether the nodes have it", Command("doctor")))
+        session.output.note(
+            Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
+        )
 
 
 def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
@@ -159,7 +165,8 @@ def revoke(
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.
 
-    A name means all credentials of that owner. They stay valid until the file is copied to every node.
+    A name selects all credentials of that owner. The credentials stay valid until you copy the file to
+    every node.
     """
     folder = folder_at(session, directory)
     with folder.together():
@@ -171,7 +178,7 @@ def revoke(
         gone = [line for line in lines if line.name in names or line.id in {*names} - owners]
         left = [line for line in lines if line not in gone]
         by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
-        hint = Advice("first", folder.command(Command("token create", "admin", NAME)))
+        hint = Advice("first run", folder.command(Command("token create", "admin", NAME)))
         rules = [
             finding(
                 "takes-effect",
@@ -180,7 +187,13 @@ def revoke(
                 "no other line that admits the same certificate",
                 hint=folder.command(Command("token revoke", *names, *(line.id for line in by_name))),
             ),
-            finding("token-left", bool(left), f"{len(left)} left", "one, as nodes ignore an empty file", hint=hint),
+            finding(
+                "token-left",
+                bool(left),
+                f"{counted(len(left), 'credential')} would be left",
+                "at least one, because nodes ignore an empty file",
+                hint=hint,
+            ),
             finding(
                 "admin-left",
                 has_admin(left) or not has_admin(lines),
@@ -190,7 +203,7 @@ def revoke(
                 overridable=True,
             ),
         ]
-        what = f"revoking {printable(listed(names))} in {folder.tokens_file}"
+        what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
         if not approve(
             session, Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         ):

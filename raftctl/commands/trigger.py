@@ -22,13 +22,13 @@ from raftctl.session import Session
 def elect(
     session: Session,
     node: Annotated[
-        int | None, node_option("Voter that campaigns. Default, if there is no leader: the one with the longest log.")
+        int | None, node_option("The voter to elect. Default without a leader: the voter with the longest log.")
     ] = None,
     pre_vote: Annotated[
         bool,
         typer.Option(
             "--pre-vote/--no-pre-vote",
-            help="Campaign only if the node can win. --no-pre-vote disturbs a working leader.",
+            help="Campaign only if the node can win. --no-pre-vote deposes a working leader.",
         ),
     ] = True,
     force: Annotated[bool, typer.Option("--force", help="The same as --no-pre-vote.")] = False,
@@ -39,7 +39,7 @@ def elect(
     chosen = node or by_default(session, observed, _leader_or_best(observed))
     if observed.leads(chosen):
         other = next(iter(observed.up_without(chosen)), N)
-        why = f"no election is started, as node {chosen} leads already; to start one on another voter"
+        why = f"node {chosen} is already the leader, so no election is started; to elect another voter"
         session.output.warn(why, Command("elect", node=other, force=True))
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
 
@@ -50,7 +50,7 @@ def heartbeat(session: Session) -> None:
 
 
 def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = False) -> None:
-    """Build a snapshot of everything applied so far."""
+    """Take a snapshot of everything applied so far."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(session, observed, node, everywhere=everywhere)
     perform(
@@ -72,14 +72,14 @@ def purge_log(
             "--upto",
             parser=_upto,
             metavar="INDEX|snapshot",
-            help="Last entry to delete, inclusive; snapshot: all that the snapshot covers.",
+            help="Last entry to delete (inclusive), or snapshot for all that the snapshot covers.",
         ),
     ],
     node: NodeOption = None,
     everywhere: AllOption = False,
     strict: Annotated[bool, typer.Option("--strict", help="Fail instead of deleting fewer entries.")] = False,
     snapshots: Annotated[
-        bool, typer.Option("--snapshot", help="Take a snapshot first where the last one ends too early.")
+        bool, typer.Option("--snapshot", help="Take a snapshot first if the last one does not cover --upto.")
     ] = False,
 ) -> None:
     """Delete log entries that a snapshot covers."""
@@ -106,12 +106,14 @@ def allow_next_revert(
     session: Session,
     to: Annotated[int, node_option("Id of the node that lost data.", "--to")],
     allow: Annotated[bool, typer.Option("--allow/--no-allow", help="Grant or revoke the permission.")] = True,
-    ttl: Annotated[str, typer.Option("--ttl", metavar="TIME", help="Expiry of the permission; 0: none.")] = "10m",
+    ttl: Annotated[
+        str, typer.Option("--ttl", metavar="TIME", help="How long the permission lasts; 0: until it is used.")
+    ] = "10m",
 ) -> None:
     """Let a node that lost data rejoin, once.
 
-    Normally use rejoin-node, which does this for you. Stop the node first: the permission ends when
-    the node acknowledges a new entry, when it is used, after --ttl, or when the leader changes.
+    Normally, use rejoin-node, which does this for you. Stop the node first. The permission ends when it
+    is used, when the node acknowledges a new entry, after --ttl, or when the leader changes.
     """
     action = triggers.allow_next_revert(
         session, session.observe_with_leader(), to, allow=allow, ttl_s=parse_duration(ttl, "--ttl", may_be_zero=True)
@@ -144,7 +146,11 @@ def _chosen(session: Session, observed: Observation, node: int | None, *, everyw
 
 def _leader(observed: Observation) -> int:
     if observed.leader is None:
-        raise CtlError("no_leader", "there is no leader to use as default", hint="name a node: --node N")
+        raise CtlError(
+            "no_leader",
+            "this command acts on the leader by default, but there is no leader",
+            hint="choose a node with --node N",
+        )
     return observed.leader.node_id
 
 

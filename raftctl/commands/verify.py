@@ -11,7 +11,9 @@ from raftctl.deadline import timeout_means
 from raftctl.session import Session
 
 _TIMEOUT_S: Final = 300.0
-"""A digest is computed while writes go on: 8 s for a million keys, minutes for ten million."""
+"""A digest is computed while writes continue. It takes 8 s for a million keys, and minutes for ten
+million.
+"""
 
 
 @timeout_means(_TIMEOUT_S)
@@ -24,16 +26,12 @@ def digest(
 ) -> None:
     """Check that all nodes hold the same data.
 
-    Exit code: 0 equal, 14 different or damaged, 10 a node did not answer or runs another version of
-    the application. While writes go on, an empty log entry
-    marks the point at which the nodes are compared.
+    If writes are in progress, an empty log entry marks the position at which the nodes are compared.
+
+    Exit codes: 0 equal, 10 a node is unreachable or runs a different version of the application, 14
+    different or damaged.
     """
     verdict = compare(session, at)
-    session.output.show(
-        "digests",
-        comparison_data(verdict),
-        view_of(verdict),
-        items=comparison_data(verdict)["nodes"],
-        names=verdict.names,
-    )
+    data = comparison_data(verdict)
+    session.output.show("digests", data, view_of(verdict), items=data["nodes"], names=verdict.names)
     session.exit_code = verdict.exit_code

@@ -36,13 +36,13 @@ def watch(
 ) -> None:
     """Show events as they happen.
 
-    Elections, membership changes, snapshots, alarms, lost connections. The current state of each
-    node comes first. With -o json or -o jsonl each event is a JSON document on one line.
+    Events include elections, membership changes, snapshots, alarms and lost connections. The current
+    state of each node comes first. With -o json or -o jsonl, each event is a JSON document on one line.
     """
     unknown = [word for word in kind or [] if word not in KINDS]
     if unknown:
-        raise usage(f"--kind {unknown[0]} is none of {', '.join(KINDS)}")
-    client = session.client  # loading it is no part of the time
+        raise usage(f"--kind {unknown[0]} is not one of {', '.join(KINDS)}")
+    client = session.client  # loading the client does not count towards --for
     deadline: float | None = None
     if seconds is not None:
         for_s = parse_duration(seconds, "--for")

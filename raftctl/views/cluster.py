@@ -9,6 +9,7 @@ from raft_engine.common.run_record import RunSummary
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
+from raftctl.checks.limits import tolerates
 from raftctl.checks.runs import command_of, is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.node_hosts import host_of, is_loopback
@@ -17,7 +18,7 @@ from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import replication_state
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
-from raftctl.text import by_count, human_bytes, human_ms, printable
+from raftctl.text import counted, human_bytes, human_ms, printable
 
 STATE_TONES = {
     "leader": Tone.GOOD,
@@ -138,7 +139,7 @@ def _permission(observed: Observation, target: Replication | None) -> str:
     if target is None or leader is None or not target.revert_armed:
         return ""
     left = f" for {human_ms(target.revert_armed_ms_left)}" if target.revert_armed_ms_left is not None else ""
-    return f"may rejoin once with less data{left}, granted by leader {leader.node_id} of term {leader.term}"
+    return f"may rejoin once with less data{left} (allowed by node {leader.node_id} in term {leader.term})"
 
 
 def _sending(state: str, sent: int, size: int) -> str:
@@ -173,7 +174,7 @@ def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Ce
 
 def no_status_headline(observed: Observation) -> str:
     """Return the headline if there is no status."""
-    return "No node answers this client." if any(node.is_denied for node in observed.nodes) else "No node answers."
+    return "Every node that answers denies access." if any(node.is_denied for node in observed.nodes) else "No node answers."
 
 
 def headline(observed: Observation) -> str:
@@ -182,7 +183,7 @@ def headline(observed: Observation) -> str:
 
 
 def condition(observed: Observation) -> str:
-    """Return who leads, and how many voters may fail, in one line."""
+    """Return the leader and the failure tolerance of the cluster, in one line."""
     quorum = observed.quorum
     leader = observed.leader
     who = (
@@ -192,32 +193,33 @@ def condition(observed: Observation) -> str:
     )
     if not quorum.voters:
         return f"{who}, not initialised"
-    up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+    up = f"{quorum.reachable} of {quorum.voters} voters up"
     if doubt := observed.doubt_of_lost_quorum:
-        return f"{up}; {doubt}"
-    return f"{who}; {up}; {_tolerance(quorum)}"
+        return f"{up}, {quorum.needed} needed; {doubt}"
+    return f"{who}; {up}, {_tolerance(quorum)}"
 
 
 def _tolerance(quorum: Quorum) -> str:
     not_asked = f"{quorum.unknown} not polled in time"
     if quorum.is_lost:
-        return "NO QUORUM: writes are impossible"
+        return f"{quorum.needed} needed. NO QUORUM: writes are impossible"
     if quorum.heard and quorum.takes_writes:
-        return f"writes work: {quorum.heard} more {by_count(quorum.heard, 'answers', 'answer')} the leader, but not this machine"
+        return f"writes work: the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
     if not quorum.reached:
         return f"{not_asked}, so it is unknown whether writes are possible"
-    spare = f"{quorum.tolerance} more may fail" if quorum.tolerance else "no more may fail"
-    return f"{spare} ({not_asked})" if quorum.unknown else spare
+    return tolerates(quorum.tolerance) + (f" ({not_asked})" if quorum.unknown else "")
 
 
 def run_lines(run: RunSummary | None, observed: Observation, own: str | None = None) -> list[Advice]:
-    """Say if a runbook is at work or has stopped. `own`: a run of this machine whose process is gone."""
+    """Return the lines about a run that is in progress or was interrupted. `own` is a run that was
+    started on this machine and whose process has exited.
+    """
     resume = Command("runs resume", own)
     if run is None:
-        return [Advice("a run of this machine is unfinished; to finish it", resume)] if own else []
+        return [Advice("a run that was started on this machine is unfinished; to finish it", resume)] if own else []
     line = Advice(printable(run_line(run, observed)))
     if run.id == own:
-        return [Advice(line, "its process has ended; to finish it", resume)]
+        return [Advice(line, "its process has exited; to finish it", resume)]
     return [line if run.running else Advice(line, "to finish it", command_of(run.command))]
 
 
@@ -293,10 +295,12 @@ def condition_tone(condition: str) -> Tone:
 
 
 def cluster_warnings(observed: Observation) -> Sequence[str]:
-    """Contradictions between the nodes."""
+    """Return warnings about nodes that contradict each other."""
     clusters = sorted({status.cluster for status in observed.statuses})
     leaders = sorted({status.node_id for status in observed.statuses if status.leads})
     warnings = [f"the endpoints belong to different clusters: {', '.join(clusters)}"] if len(clusters) > 1 else []
     if len(leaders) > 1:
-        warnings.append(f"nodes {', '.join(map(str, leaders))} all claim to lead; only the latest term counts")
+        warnings.append(
+            f"nodes {', '.join(map(str, leaders))} each claim to be the leader; only the one with the latest term is"
+        )
     return warnings

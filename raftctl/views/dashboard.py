@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from typing import Any, Final, Self
 
 from raftctl import signals
+from raftctl.checks.limits import tolerates
 from raftctl.output.folding import folded
 from raftctl.output.tables import Column, Table, Tone, paint, plain
 from raftctl.text import human_ms, printable
@@ -73,20 +74,17 @@ def lines(
 
 
 def _title(sample: Sample) -> str:
-    leads = (
-        f"node {sample.leader} leads term {sample.term}" if sample.leader is not None else f"no leader (term {sample.term})"
-    )
-    return f"{sample.cluster or 'no node answers'}: {leads}"
+    return f"{sample.cluster or 'no node answers'}: {_leader(sample)}"
+
+
+def _leader(sample: Sample) -> str:
+    return f"no leader (term {sample.term})" if sample.leader is None else f"node {sample.leader} leads term {sample.term}"
 
 
 def _quorum(sample: Sample) -> str:
-    spare = f"{sample.failure_tolerance} more may fail" if sample.failure_tolerance else "no more may fail"
-    heard = (
-        f"; quorum contact {human_ms(sample.last_quorum_acked_ms_ago)} ago"
-        if sample.last_quorum_acked_ms_ago is not None
-        else ""
-    )
-    return f"{sample.up} of {sample.voters} voters up; {spare}{heard}"
+    contact_ms = sample.last_quorum_acked_ms_ago
+    heard = "" if contact_ms is None else f"; last quorum contact {human_ms(contact_ms)} ago"
+    return f"{sample.up} of {sample.voters} voters up, {tolerates(sample.failure_tolerance)}{heard}"
 
 
 def _commit(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> str:
@@ -134,13 +132,10 @@ def _number(value: float | None) -> str:
 
 def plain_line(sample: Sample) -> str:
     """Return the sample on one line."""
-    leads = (
-        f"node {sample.leader} leads term {sample.term}" if sample.leader is not None else f"no leader, term {sample.term}"
-    )
     lags = [node.lag for node in sample.nodes if node.lag is not None and node.state not in {"unreachable", "unknown"}]
     lag = f"lag at most {max(lags)}" if lags else "lag unknown"
     rate = _number(sample.committed_per_s)
-    text = f"{leads}; {sample.up} of {sample.voters} up; committed {sample.committed} ({rate}/s); {lag}; {sample.condition}"
+    text = f"{_leader(sample)}; {sample.up} of {sample.voters} up; committed {sample.committed} ({rate}/s); {lag}; {sample.condition}"
     return printable("; ".join([text, *sample.changes]))
 
 
@@ -155,7 +150,7 @@ class Screen:
         self._color = color
         self._on_sigterm: Any = None
         self._typing: list[Any] | None = None
-        """How the terminal was set, None: standard input is no terminal."""
+        """The terminal settings to restore; None if standard input is not a terminal."""
 
     def __enter__(self) -> Self:
         self._on_sigterm = signal.signal(signal.SIGTERM, signals.interrupt)

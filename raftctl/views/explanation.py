@@ -8,6 +8,7 @@ import msgspec
 
 from raftctl.advice import Advice, Hint, Labelled
 from raftctl.checks.findings import Finding
+from raftctl.checks.limits import tolerates
 from raftctl.cluster.quorum import Candidate, Count
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -16,7 +17,7 @@ from raftctl.views.findings import rules_table
 
 
 class Case(msgspec.Struct, frozen=True):
-    """One possible situation, and how many voters may fail in it."""
+    """One possible situation, and the failure tolerance in it."""
 
     when: str
     count: Count
@@ -58,8 +59,8 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 
 _ANSWERED = {
     "mild": "no confirmation",
-    "moderate": "needs a yes, or --yes",
-    "severe": "needs the name of the cluster, or --yes --confirm",
+    "moderate": "asks for confirmation, or needs --yes",
+    "severe": "asks for the cluster's name, or needs --yes --confirm",
 }
 _TONES = {"mild": Tone.GOOD, "moderate": Tone.WARN, "severe": Tone.BAD}
 
@@ -85,7 +86,7 @@ def explained(explanation: Explanation) -> list[Part]:
         view += ["", rules_table(explanation.rules)]
     view.append("")
     view.append(
-        Cell("This would be refused.", Tone.BAD) if explanation.refused else Cell("No rule forbids this.", Tone.GOOD)
+        Cell("This would be refused.", Tone.BAD) if explanation.refused else Cell("No check would refuse this.", Tone.GOOD)
     )
     return view
 
@@ -100,11 +101,9 @@ def _quorum_row(case: Case) -> list[Cell | str]:
     if not number.voters:
         then = Cell("no voters", Tone.BAD)
     elif number.failure_tolerance < 0:
-        then = Cell(f"WRITES STOP: {-number.failure_tolerance} missing", Tone.BAD)
-    elif number.failure_tolerance == 0:
-        then = Cell("no more may fail", Tone.WARN)
+        then = Cell(f"WRITES STOP: {-number.failure_tolerance} too few up", Tone.BAD)
     else:
-        then = Cell(f"{number.failure_tolerance} more may fail", Tone.GOOD)
+        then = Cell(tolerates(number.failure_tolerance), Tone.GOOD if number.failure_tolerance else Tone.WARN)
     return [case.when, str(number.voters), str(number.needed), str(number.up), then]
 
 
@@ -112,7 +111,7 @@ def _elections_table(elections: Sequence[Elections]) -> Table:
     rows: list[list[Cell | str]] = []
     for election in elections:
         for number, candidate in enumerate(election.candidates):
-            can = Cell("can win", Tone.GOOD) if candidate.can_win else Cell("cannot", Tone.WARN)
+            can = Cell("can win", Tone.GOOD) if candidate.can_win else Cell("cannot win", Tone.WARN)
             votes = listed(candidate.votes) if candidate.votes else "-"
             rows.append([election.when if number == 0 else "", str(candidate.node), can, votes, candidate.why])
     return Table([Column("NEXT ELECTION"), Column("NODE", right=True), Column(""), Column("VOTES"), Column("WHY")], rows)

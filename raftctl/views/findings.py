@@ -6,16 +6,18 @@ from collections.abc import Sequence
 
 from raftctl.checks.findings import Finding, Verdict
 from raftctl.output.tables import Cell, Column, Table, Tone
-from raftctl.text import by_count, counted, printable
+from raftctl.text import counted, printable
 
 
 def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table | str]:
-    """Return how many rules hold, and those that refuse the plan; if `verbose`, the table of all."""
+    """Return how many checks passed, and a line for each that failed. If `verbose`, return the table of
+    all.
+    """
     if verbose or not findings:
         return [rules_table(findings)] if findings else []
     held = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
     part = f"{held} of " if held < len(findings) else ""
-    count = f"{part}{counted(len(findings), 'rule')} {by_count(len(findings), 'holds', 'hold')}."
+    count = f"{part}{counted(len(findings), 'check')} passed."
     return [count, *(f"  {item.verdict}  {printable(str(item))}" for item in findings if item.verdict.refuses)]
 
 

@@ -1,6 +1,4 @@
-"""A plan to go on with what is left of a cluster, for people under stress: what is kept, what may
-be missing, what to type next.
-"""
+"""A recovery plan for people under stress: what is kept, what may be lost, and what to type next."""
 
 from __future__ import annotations
 
@@ -19,12 +17,11 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     columns = [
         Column("NODE", right=True),
         Column("LOG ENDS"),
-        Column("SURELY COMMITTED"),
+        Column("COMMITTED"),
         Column("LAST UP TO DATE"),
         Column("NOTE"),
     ]
-    verb = "is" if len(left) == 1 else "are"
-    count = f"{len(left)} of {len(voters)} voters {verb} left, {majority(len(voters))} are needed"
+    count = f"{len(left)} of {len(voters)} voters left, {majority(len(voters))} needed"
     lines: list[Part] = [
         f"Cluster {choice.cluster} ({choice.cluster_id[:8]}): {count}",
         "",
@@ -44,7 +41,7 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
         *lines,
         f"The plan is in {written}. Next:",
         Labelled("  1. ", Advice(f"on the machine of node {choice.chosen.node_id}", command)),
-        *([f"     the same on {'that' if len(others) == 1 else 'those'} of {node_list(others)}"] if others else []),
+        *(f"     then the same on the machine of node {node}" for node in others),
         "  2. start these nodes",
         "  3. start an empty node in place of each lost one",
         Labelled("  4. ", Command("recover finish", written, add=_to_add(choice))),
@@ -64,9 +61,9 @@ def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str
     notes = [
         "continue with this log" if is_chosen else "",
         "learner" if report.node_id in choice.configuration.learners else "",
-        f"differs from entry {fork} on" if fork is not None else "",
-        "damaged behind its end" if report.log is not None and not report.log.is_complete else "",
-        "lacks what it had promised" if not report.has_whole_log else "",
+        f"log differs from entry {fork} onwards" if fork is not None else "",
+        "its log is damaged after this entry" if report.log is not None and not report.log.is_complete else "",
+        "lost entries that it acknowledged" if not report.has_whole_log else "",
         "its data is damaged" if report.has_whole_log and not report.keeps_promises else "",
     ]
     last_contact = report.contact.at if report.contact is not None else "not known"
@@ -97,18 +94,18 @@ def _kept(choice: Choice) -> list[Part]:
 def _missing(choice: Choice) -> list[str]:
     if choice.loses_nothing:
         nothing = "nothing else" if choice.chosen.leaves_keys_out else "nothing"
-        return [f"Missing   {nothing} that was acknowledged: each quorum had one of these nodes"]
+        return [f"Lost      {nothing} that was acknowledged, because every quorum included one of these nodes"]
     if choice.chosen.last < choice.committed:
         return [
-            f"Lacks     the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
+            f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
     since = (
         f"after {choice.level_until}"
         if choice.level_until is not None
-        else "at any time: this node has no record of contact with its leader"
+        else "at any time (this node has no record of contact with its leader)"
     )
     return [
-        f"May lack  writes that {node_list(gone)} acknowledged without the others {since}",
-        f"          a write is lost if a client has seen a revision above {choice.chosen.last.index}",
+        f"At risk   writes that only {node_list(gone)} stored {since}",
+        f"          any write with a revision above {choice.chosen.last.index} is lost",
     ]

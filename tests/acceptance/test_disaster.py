@@ -132,7 +132,7 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(c
     restored = cluster.raftctl(
         "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--unconfirmed", "--yes", more=SHORT_TIMEOUTS
     )
-    assert "put back: 1 key" in restored.stdout
+    assert "restored: 1 key" in restored.stdout
     assert survivor.read("old") == b"x"
 
 

@@ -96,7 +96,7 @@ def page(make_cluster):
 def test_a_secure_cluster_is_formed_and_grown(page):
     page.next()
     page.copy_and_start(1, 2, 3)
-    assert re.fullmatch(r"Cluster orders formed: voters 1, 2 and 3; node \d leads\n", page.next().stdout)
+    assert re.fullmatch(r"Cluster orders formed: voters 1, 2 and 3; node \d is the leader\n", page.next().stdout)
     page.next()
     page.copy_and_start(4, 5)
     assert "voters are 1, 2, 3, 4 and 5" in page.next().stdout
@@ -109,19 +109,21 @@ def test_a_secure_cluster_is_formed_and_grown(page):
     for node in range(1, 6):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
     page.type("raftctl token revoke shop")
-    stale = f"nodes 1, 2, 3, 4 and 5 have other tokens than {page._cluster.directory}/certs/tokens, and still admit shop"
+    stale = f"the tokens on nodes 1, 2, 3, 4 and 5 differ from those in {page._cluster.directory}/certs/tokens, and still include shop"
     page.until_doctor_finds({"tokens": stale})
     page.type("raftctl doctor", code=10)
     page.type("raftctl token create write shop --to new.token")
     for node in range(1, 5):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
-    page.until_doctor_finds({"tokens": f"node 5 has other tokens than {page._cluster.directory}/certs/tokens"})
+    page.until_doctor_finds({"tokens": f"the tokens on node 5 differ from those in {page._cluster.directory}/certs/tokens"})
 
     page.type("raftctl token revoke admin --override admin-left")
     for node in range(1, 6):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
     page.until_doctor_finds(
-        {"admin": "nodes 1, 2, 3, 4 and 5 admit no admin, so nobody can change members or rebuild a node"},
+        {
+            "admin": "nodes 1, 2, 3, 4 and 5 have no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
+        },
         "--token-file new.token",
     )
     assert "no admin is left" in (page.folder(2) / "log").read_text()

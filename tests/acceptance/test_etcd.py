@@ -59,7 +59,7 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
     result = cluster.data("transfer-leader", "--to", str(target), "--yes")
     assert (result["leader"], leader_of(cluster)) == (target, target)
     assert "already leads" in cluster.done("transfer-leader", "--to", str(target), "--yes")
-    assert "No rule forbids this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
+    assert "No check would refuse this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
     assert "leadership transferred" in cluster.done("transfer-leader", "--yes")
 
 
@@ -107,7 +107,7 @@ def test_a_silent_member_is_a_row_and_a_finding(tmp_path: Path):
         victim = leader_of(cluster) % 3 + 1
         cluster.kill(victim)
         health = cluster.raftctl("health")
-        assert (health.returncode, "no more may fail" in health.stdout) == (10, True)
+        assert (health.returncode, "tolerates no failure" in health.stdout) == (10, True)
         refused = cluster.raftctl("transfer-leader", "--to", str(victim), "--yes")
         assert (refused.returncode, "target-reachable" in refused.stderr) == (5, True)
         cluster.kill(leader_of(cluster))

@@ -39,7 +39,7 @@ def test_the_four_steps_of_openraft_s_documentation_end_well(cluster: Cluster):
         allow(cluster, node)
         leader = cluster.leader(among=others(cluster, node))
         output = cluster.raftctl("status", code=None).stdout
-        assert f"by leader {leader.node_id} of term {leader.status()['term']}" in output
+        assert f"by node {leader.node_id} in term {leader.status()['term']}" in output
         empty(node)
         cluster.raftctl("health", "--wait")
         load.more(20)

@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 
+from raftctl.checks.advice import NOT_YET
 from tests.operator import events, procedures
 from tests.operator.kernel import sleep
 from tests.operator.machine import ELECTION_S
@@ -71,7 +72,7 @@ class Operator:
             if (found := re.search(words, advice)) and act(self, node, found):
                 self.world.note(f"  the operator follows: {advice}")
                 return True
-        for options, text in () if "refused at present" in advice else _COMMAND.findall(advice):
+        for options, text in () if NOT_YET in advice else _COMMAND.findall(advice):
             line = f"{_PROSE.sub('', text)} {options}".rstrip()
             state = (line, self.world.illness(), self.world.disturbances, len(self.world.engines()))
             if line.startswith((*_ONLY_LOOKS, "recover plan")) or re.search(r"\b[A-Z]+\b", line) or state in self._tried:
@@ -178,7 +179,7 @@ BY_HAND = {
     r"^start its process(?=,)|start the node on a new one, empty": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
-    r"stop (?:every node|node (\d+)), run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
+    r"stop (?:every node|node (\d+)), then run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
     r"^raftctl (backup save FILE)$": Operator.save_backup,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

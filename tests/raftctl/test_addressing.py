@@ -98,7 +98,7 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
 def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raftctl, behind):
     for status in cluster.nodes.values():
         status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}
-    assert "leads to several nodes" in raftctl("init", code=5).err
+    assert "is a load balancer" in raftctl("init", code=5).err
     assert cluster.mutations == []
 
 
@@ -116,8 +116,8 @@ def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behin
 
 @pytest.mark.parametrize("line", ["snapshot", "elect", "runtime-config set enable_tick=on --yes"])
 def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
-    assert "this is for node 1" in raftctl(f"{line} -e {url(2)}").err
-    assert "this is for node" not in raftctl(f"{line} -e {url(1)}").err
+    assert "acts on node 1" in raftctl(f"{line} -e {url(2)}").err
+    assert "acts on node" not in raftctl(f"{line} -e {url(1)}").err
 
 
 def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl, behind):

@@ -32,7 +32,7 @@ def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raft
     cluster.lose(3)
     cluster.target(3).update(revert_armed=True)
     cluster._admit = lambda: None
-    assert "--blank; that is refused at present: node 3 already has permission" in fixes(raftctl, "life")[0]
+    assert "--blank; that command would be refused now: node 3 already has permission" in fixes(raftctl, "life")[0]
     assert "--no-allow" not in fixes(raftctl, "armed")[0]
 
 
@@ -57,7 +57,7 @@ def test_empty_nodes_of_a_known_cluster_are_advised_to_restore(cluster, raftctl)
     raftctl("status")
     for status in cluster.nodes.values():
         status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {"nodes": {}}}
-    assert "are lost, restore a backup" in fixes(raftctl, "leader")[0]
+    assert "restore a backup" in fixes(raftctl, "leader")[0]
 
 
 @pytest.mark.parametrize(("damaged", "refused"), [(1, {"others-healthy", "snapshot-or-log"}), (2, {"others-healthy"})])
@@ -70,7 +70,7 @@ def test_sound_node_is_not_wiped_beside_a_damaged_one(cluster, raftctl, damaged,
 
 def test_damaged_node_leads_only_if_it_is_named(cluster, raftctl):
     cluster.nodes[2]["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": 2}]
-    assert "are damaged" in raftctl("transfer-leader --to 2 --dry-run").out
+    assert "target-whole" in raftctl("transfer-leader --to 2 --dry-run").out
     raftctl("transfer-leader --yes")
     assert cluster.leader == 3
 
@@ -78,7 +78,9 @@ def test_damaged_node_leads_only_if_it_is_named(cluster, raftctl):
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)
-    assert fixes(raftctl, "life") == ["raftctl rejoin-node 3 --blank; that is refused at present: node 2 may revert"]
+    assert fixes(raftctl, "life") == [
+        "raftctl rejoin-node 3 --blank; that command would be refused now: node 2 is allowed to rejoin with less data"
+    ]
 
 
 def test_member_that_missed_a_change_can_be_given_an_address(cluster, raftctl):
@@ -128,5 +130,5 @@ def test_no_node_is_wiped_and_leadership_stays_if_all_are_damaged(cluster, raftc
     for node, status in cluster.nodes.items():
         status["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": node}]
     refused = raftctl(f"rejoin-node {target} {SURE} --override others-healthy -o json", code=5)
-    assert (refused.error["rule_ids"], "wipe no node" in refused.out + refused.err) == (["snapshot-or-log"], True)
+    assert (refused.error["rule_ids"], "do not wipe any node" in refused.out + refused.err) == (["snapshot-or-log"], True)
     assert cluster.mutations == []

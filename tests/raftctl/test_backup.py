@@ -82,7 +82,7 @@ def test_what_cannot_be_read_has_its_message(raftctl, file, tmp_path):
     file.write_bytes(backup_of(KEYS, state_machine="shop.Shop"))
     assert "state of shop.Shop" in raftctl(f"backup verify {file}").out
     assert "not of the bundled key-value store" in raftctl(f"backup list {file}", code=5).err
-    assert "choose the keys" in raftctl(f"backup restore-keys {file}", code=2).err
+    assert "--prefix, --only and --all" in raftctl(f"backup restore-keys {file}", code=2).err
 
 
 @pytest.mark.parametrize(
@@ -245,7 +245,7 @@ def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):
     part.append(b"abc")
     with pytest.raises(CtlError, match="another process is writing"):
         PartFile(tmp_path / "x.part")
-    with pytest.raises(CtlError, match="are needed"):
+    with pytest.raises(CtlError, match="the backup needs"):
         part.need(2**60)
     part.finish(tmp_path / "x")
     part.close()
@@ -378,7 +378,7 @@ def test_the_age_of_a_backup_is_judged():
     late = age_check(RECORD, 26 * 3600, at, "")
     assert (late.condition, late.measured) == (
         Condition.DEGRADED,
-        "the last is 27 h 00 m old, on h:/b/x; at most 26 h 00 m are allowed",
+        "the last backup is 27 h 00 m old, at h:/b/x; the limit is 26 h 00 m",
     )
     assert age_check(None, None, at, "").condition is Condition.DEGRADED
 
@@ -400,7 +400,7 @@ def test_the_backup_of_a_replaced_cluster_does_not_count():
     assert age_check(record, None, at, "old").condition is Condition.OK
     check = age_check(record, None, at, "new")
     assert check.condition is Condition.DEGRADED
-    assert "one of the old cluster is on h:/b/x" in check.measured
+    assert "old cluster is at h:/b/x" in check.measured
 
 
 @given(st.binary(max_size=200))

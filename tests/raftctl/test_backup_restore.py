@@ -57,7 +57,7 @@ def test_an_upload_goes_on_where_the_node_says(cluster, raftctl, file):
     cluster.answers(PATH, reply(0), reply(part), lost, reply(0), reply(part), method="PUT")
     cluster.answers(PATH, lambda _request: reply(size, begin(cluster, file)), method="PUT")
     got = raftctl(f"backup restore {file} {member(1)} --yes")
-    assert "of node 1 holds the backup" in got.out
+    assert "of node 1 was created" in got.out
     assert "context demo now belongs" in got.err
     sent = [body["offset"] for _, _, path, body in cluster.mutations if path == PATH]
     assert sent == [0, 0, part, part, 0, part]
@@ -71,14 +71,14 @@ def test_a_node_that_does_not_lead_in_time_is_not_reported_as_silent(cluster, ra
 
     cut_polls_short(cluster, clock, after_s=2.9)
     cluster.answers(PATH, without_a_leader, method="PUT")
-    assert "does not lead yet" in raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s", code=7).err
+    assert "not the leader yet" in raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s", code=7).err
 
 
 def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
     begin(cluster, file)
     got = raftctl(f"backup restore {file} {member(1)} --yes")
-    assert "holds the backup" not in got.out
-    assert "nothing was restored now" in got.err
+    assert "was created" not in got.out
+    assert "nothing was restored" in got.err
     assert raftctl(f"backup restore {file} {member(1)} --yes -o json").data["restored_earlier"]
     assert cluster.mutations == []
 
@@ -195,7 +195,7 @@ def test_a_node_that_was_just_started_gets_time_to_answer(cluster, raftctl, file
     cluster.answers("/v1/status", *[refused] * 4, method="GET", node=2)
     got = raftctl(f"backup restore {file} {member(1)} {member(2)} --dry-run")
     assert f"waiting up to 30 s for {url(2)}" in got.err
-    assert "beginning cluster demo on nodes 1 and 2" in got.out
+    assert "create cluster demo on nodes 1 and 2" in got.out
 
 
 def test_wrong_usage_is_named(raftctl, file):

@@ -280,7 +280,7 @@ def test_only_an_unused_folder_gets_the_advice_to_begin_again(raftctl, here):
 
 def test_a_second_cluster_of_a_known_name_is_a_warning(raftctl, here):
     remember("demo", KnownCluster("c" * 32, "orders", {}))
-    assert "context demo has a cluster orders already" in raftctl(NEW).err
+    assert "context demo already has a cluster named orders" in raftctl(NEW).err
 
 
 def test_a_moved_machine_gets_its_address_in_both_files(raftctl, here):

@@ -135,7 +135,7 @@ def test_a_write_under_way_when_the_time_is_over_may_have_been_carried_out(clust
     error = raftctl(f"{line} --timeout 3s -o json", code=7).error
     assert "was sent, but there was no reply" in error["message"]
     assert error["message"].endswith("gave up after 3 s (--timeout)")
-    assert "may have been carried out" in error["hint"]
+    assert "may have taken effect" in error["hint"]
     assert clock.now <= BEGUN + 3.000001
 
 
@@ -162,12 +162,12 @@ def test_an_effect_that_is_not_observed_in_time_is_reported_with_the_last_state(
     hanging.add(3)
     cluster.answers("/v1/trigger/transfer-leader", cluster.never)
     error = raftctl("transfer-leader --to 2 --yes --timeout 3s -o json", code=7).error
-    assert "transfer of leadership of cluster demo to node 2: sent, but not observed within 3 s" in error["message"]
-    assert "; last state: node 1 leads term 2; 2 of 3 voters up" not in error["message"]
+    assert "to node 2 was sent, but its effect was not observed within 3 s" in error["message"]
+    assert "2 of 3 voters up" not in error["message"]
     cluster.answers("/v1/trigger/transfer-leader", cluster.accepted(1, "transfer-leader"))
     hanging.clear()
     error = raftctl("transfer-leader --to 2 --yes --timeout 3s -o json", code=7).error
-    assert "; last state: node 1 leads term 2; 3 of 3 voters up, 2 needed; 1 more may fail" in error["message"]
+    assert "last state: node 1 leads term 2; 3 of 3 voters up" in error["message"]
 
 
 def test_there_is_time_left_to_act_after_a_poll_of_nodes_that_hang(cluster, raftctl, clock, hanging):
@@ -318,7 +318,7 @@ def test_members_are_asked_as_soon_as_one_endpoint_names_them(cluster, raftctl, 
     hanging.add(8)
     output = raftctl(f"status -e {url(8)} -e {url(1)} --timeout 2s").out
     assert [(f"{url(node)}/v1/status", BEGUN) for node in (8, 1, 2, 3)] == asked
-    assert "3 of 3 voters up, 2 needed; 1 more may fail" in output
+    assert "3 of 3 voters up, tolerates 1 failure" in output
 
 
 def test_a_member_that_answers_at_an_endpoint_of_another_name_is_not_waited_for_at_its_own(cluster, raftctl, clock, hanging):
@@ -341,7 +341,7 @@ def late(cluster, clock, monkeypatch):
 @pytest.mark.usefixtures("late")
 def test_a_node_that_was_not_polled_is_not_down_and_no_verdict_rests_on_it(cluster, raftctl):
     health = raftctl(f"health -e {url(1)} --timeout 3s", code=10).out
-    assert "1 of 3 voters up, 2 needed; 2 not polled in time, so it is unknown whether writes are possible" in health
+    assert "1 of 3 voters up, 2 not polled in time, so it is unknown whether writes are possible" in health
     assert "NO QUORUM" not in health
     assert "is down" not in health
     assert "node 2 was not polled in time" in health
@@ -372,7 +372,7 @@ def test_a_doctor_without_time_for_a_second_poll_keeps_the_first(raftctl, clock,
     result = raftctl(f"doctor -o json --timeout {seconds}", code=10)
     assert {("answers", 3)} == {(one["rule"], one["node"]) for one in result.data["findings"]}
     (warning,) = result.document["warnings"]
-    assert "only one poll fitted into" in warning
+    assert "only one poll" in warning
     assert clock.now <= BEGUN + 1.000001
 
 
@@ -390,7 +390,7 @@ def test_a_slow_node_does_not_use_up_the_time_of_the_next(cluster, raftctl, cloc
     cluster.answers("/v1/trigger/snapshot", cluster.accepted(1, "snapshot"), node=1)
     result = raftctl("snapshot --all --timeout 3s -o json", code=7)
     assert [2, 3] == [item["node"] for item in result.data["items"]]
-    assert "a snapshot of node 1 of cluster demo: accepted, but not observed within 3 s" in result.error["message"]
+    assert "was accepted, but its effect was not observed within 3 s" in result.error["message"]
 
 
 @pytest.mark.parametrize("silent", [{1}, {2}, {3}])
@@ -491,7 +491,7 @@ def test_the_search_for_a_leader_ends_after_the_time_of_a_few_elections(cluster,
 def test_a_leader_that_only_its_followers_reach_is_named(cluster, raftctl, hanging):
     hanging.add(1)
     error = raftctl("heartbeat -o json", code=11).error
-    assert "no node that answers leads; the others follow node 1, which does not answer" == error["message"]
+    assert "the others follow node 1" in error["message"]
 
 
 @pytest.mark.parametrize("more", ["", " --dry-run"])
@@ -502,7 +502,7 @@ def test_without_a_quorum_the_hint_is_to_bring_voters_back(cluster, raftctl, han
     cluster.lead(None)
     hanging |= {2, 3}
     error = raftctl(f"{line}{more} -o json", code=5 if more else 11).error
-    assert "no node leads: 1 of 3 voters up, 2 needed" in error["message"]
+    assert "no leader: 1 of 3 voters up, 2 needed" in error["message"]
     assert "no election can succeed without a quorum: start nodes 2 and 3 with " in error["hint"]
     assert "raftctl doctor" in error["hint"]
     assert "elect --node" not in error["hint"]

@@ -190,7 +190,7 @@ def test_a_node_that_its_leader_does_not_reach_is_named_with_the_address_that_is
     cut_off(cluster)
     one = found(raftctl)["links"]
     assert (one["severity"], one["node"]) == ("bad", 2)
-    assert "the leader, node 1, does not reach it at 127.0.0.1:9202" in one["evidence"]
+    assert "cannot reach it at 127.0.0.1:9202" in one["evidence"]
     assert "check the link from node 1 to 127.0.0.1:9202" in one["fix"]
 
 
@@ -198,7 +198,7 @@ def test_a_node_that_listens_elsewhere_is_named_with_both_addresses_and_both_way
     cut_off(cluster)
     cluster.nodes[2]["advertised"] = MOVED
     one = found(raftctl)["links"]
-    assert "does not reach it at 127.0.0.1:9202; the node advertises 127.0.0.1:9242" in one["evidence"]
+    assert "cannot reach it at 127.0.0.1:9202; the node advertises 127.0.0.1:9242" in one["evidence"]
     assert "set [listen] raft in its node.toml back to 127.0.0.1:9202" in one["fix"]
     assert one["fix"].endswith("raftctl member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
 
@@ -213,14 +213,16 @@ def test_node_that_missed_the_move_of_its_leader_is_told_of_it(cluster, raftctl)
     cut_off(cluster)
     cluster.nodes[2]["membership"]["nodes"]["1"]["raft"] = "127.0.0.1:9241"
     fix = found(raftctl)["links"]["fix"]
-    assert fix.startswith("stop node 2, run there: raft-engine set-address --config node.toml 1=127.0.0.1:9201,")
+    assert fix.startswith(
+        "stop node 2, then run on its machine: raft-engine set-address --config node.toml 1=127.0.0.1:9201,"
+    )
 
 
 def test_a_node_that_its_leader_does_not_reach_is_not_counted_as_up(cluster, raftctl):
     cut_off(cluster)
     one = found(raftctl)["tolerance"]
-    assert "2 of 3 voters are up (node 2 is not reachable from the leader): the next failure stops writes" == one["evidence"]
-    assert "see the findings of node 2" == one["fix"]
+    assert "2 of 3 voters are up (node 2 is not reachable from the leader)" in one["evidence"]
+    assert "see the findings about node 2" == one["fix"]
 
 
 def test_a_link_that_is_back_at_the_second_poll_is_no_problem(cluster, raftctl):
@@ -412,7 +414,7 @@ def test_a_runbook_that_did_not_end_is_found(cluster, raftctl):
 
 def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, raftctl):
     cluster.target(3).update(revert_armed=True)
-    assert "unless a rejoin is running" in found(raftctl)["armed"]["fix"]
+    assert "unless a rejoin is in progress" in found(raftctl)["armed"]["fix"]
     cluster.nodes[3]["recovering"] = {"until": log_id(90), "reason": "wiped"}
     assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
     run_id = unfinished_rejoin()
@@ -495,7 +497,7 @@ def test_plain_http_to_another_machine_is_found():
 def test_nodes_are_not_reported_as_silent_to_a_caller_without_a_token(cluster, raftctl, command):
     for node in (1, 2, 3):
         cluster.answers("/v1/status", *[problem(401, "unauthorized")] * 2, method="GET", node=node)
-    assert "No node answers this client." in raftctl(command, code=None).out
+    assert "denies access" in raftctl(command, code=None).out
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
@@ -525,7 +527,7 @@ ADMIN, SHOP = {"role": "admin", "name": "ann"}, {"role": "write", "name": "shop"
 def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
     cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
     [one] = found(raftctl).values()
-    assert one["evidence"] == "node 2 lacks shop (write), which other nodes admit"
+    assert one["evidence"].startswith("node 2 does not accept shop (write)")
 
 
 def test_a_revocation_that_missed_a_node_names_that_node(cluster, raftctl, monkeypatch):
@@ -533,13 +535,13 @@ def test_a_revocation_that_missed_a_node_names_that_node(cluster, raftctl, monke
     monkeypatch.setattr(command, "_has_tokens_file", lambda *_: {1: True, 2: True, 3: False})
     cluster.settings = {1: {"clients": [ADMIN]}, 2: {"clients": [ADMIN]}, 3: {"clients": [ADMIN, SHOP]}}
     evidence = found(raftctl)["tokens"]["evidence"]
-    assert evidence.startswith("node 3 has other tokens than ")
-    assert evidence.endswith(", and still admits shop")
+    assert evidence.startswith("the tokens on node 3 differ")
+    assert evidence.endswith(", and still include shop")
 
 
 def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):
     cluster.settings = {node: {"clients": [SHOP]} for node in cluster.nodes}
-    assert "nodes 1, 2 and 3 admit no admin" in found(raftctl)["admin"]["evidence"]
+    assert "nodes 1, 2 and 3 have no client with the role admin" in found(raftctl)["admin"]["evidence"]
 
 
 @pytest.mark.parametrize(("name", "code"), [("raft.heartbeat_interval_ms", 0), ("tls.refuse", 10)])

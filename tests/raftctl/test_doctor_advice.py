@@ -412,13 +412,13 @@ def test_a_context_that_names_a_node_that_was_replaced_is_corrected_by_the_comma
     cluster.lead(1)
     cluster.down[3] = REFUSED
     raftctl.config.write_text(f'{raftctl.config.read_text()}timeout = "20s"  # slow\n')
-    assert "no member's address and silent" in raftctl("health").out
+    assert "not in the membership" in raftctl("health").out
     [finding] = [one for one in raftctl("doctor -o json").data["findings"] if one["rule"] == "endpoints"]
-    assert f"the context demo names {url(3)}, which is silent and no member's address" == finding["evidence"]
+    assert f"still lists {url(3)}" in finding["evidence"]
     assert f"removed {url(3)}" in raftctl("context refresh --dry-run").out
     Operator(cluster, raftctl).follow(finding["fix"], 0)
     assert 'timeout = "20s"  # slow' in raftctl.config.read_text()
-    assert "its endpoints are the members already" in raftctl("context refresh").out
+    assert "already match" in raftctl("context refresh").out
     assert [url(1), url(2)] == raftctl("context show demo -o json").data["endpoints"]
     assert "endpoints" not in [one["rule"] for one in raftctl("doctor -o json").data["findings"]]
 
@@ -426,7 +426,7 @@ def test_a_context_that_names_a_node_that_was_replaced_is_corrected_by_the_comma
 def test_an_endpoint_with_another_name_than_the_member_has_is_kept(cluster, raftctl):
     raftctl.config.write_text(raftctl.config.read_text().replace(f'"{url(2)}", "{url(3)}"', '"http://127.0.0.2:9102"'))
     [finding] = [one for one in raftctl("doctor -o json").data["findings"] if one["rule"] == "endpoints"]
-    assert "the context demo lacks node 3" == finding["evidence"]
+    assert "lacks the address of node 3" in finding["evidence"]
     assert f"added {url(3)}" in raftctl("context refresh").out
     assert [url(1), "http://127.0.0.2:9102", url(3)] == raftctl("context show demo -o json").data["endpoints"]
 
@@ -484,4 +484,4 @@ def test_an_endpoint_that_may_be_another_name_of_a_silent_member_is_not_called_r
     raftctl.config.write_text(raftctl.config.read_text().replace(url(3), "http://127.0.0.1:9109"))
     cluster.down[3] = REFUSED
     findings = raftctl("doctor -o json", code=10).data["findings"]
-    assert not any("no member's address" in one["evidence"] for one in findings)
+    assert not any("no longer" in one["evidence"] for one in findings)

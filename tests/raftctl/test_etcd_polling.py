@@ -199,8 +199,11 @@ def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
 @pytest.mark.parametrize(
     ("advice", "obstacle"),
     [
-        (Command("rejoin-node", 2), "; that is refused at present: 1 other voter up"),
-        (Advice(Command("compact", upto=40), "then", Command("defragment")), "; that is refused at present: unreachable: 3"),
+        (Command("rejoin-node", 2), "; that command would be refused now: 1 other voter up"),
+        (
+            Advice(Command("compact", upto=40), "then", Command("defragment")),
+            "; that command would be refused now: unreachable: 3",
+        ),
         (Command("member remove", 3), ""),
     ],
 )

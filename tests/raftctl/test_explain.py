@@ -64,15 +64,15 @@ def winners(data, number=0):
 
 def test_the_arithmetic_counts_the_voters_up_now_and_those_that_would_be_left(cluster, raftctl):
     data = raftctl("explain transfer-leader --to 2 -o json").data
-    assert {"now": (3, 2, 1), "if node 2 fails as soon as it leads": (2, 2, 0)} == quorum(data)
+    assert {"now": (3, 2, 1), "if node 2 fails right after it takes over": (2, 2, 0)} == quorum(data)
     cluster.down[3] = REFUSED
     data = raftctl("explain transfer-leader --to 2 -o json").data
-    assert {"now": (2, 2, 0), "if node 2 fails as soon as it leads": (1, 2, -1)} == quorum(data)
+    assert {"now": (2, 2, 0), "if node 2 fails right after it takes over": (1, 2, -1)} == quorum(data)
 
 
 def test_it_is_reported_that_writes_would_stop(cluster, raftctl):
     cluster.down[3] = REFUSED
-    assert "WRITES STOP: 1 missing" in raftctl("explain elect --node 2").out
+    assert "WRITES STOP: 1 too few" in raftctl("explain elect --node 2").out
 
 
 def test_a_shorter_log_cannot_win_the_next_election(cluster, raftctl):
@@ -156,8 +156,8 @@ def test_a_permission_to_revert_names_the_other_holders_of_committed_entries(clu
     assert "that is enough" in raftctl("explain allow-next-revert --to 3").out
     cluster.target(2)["matching"] = log_id(99)
     out = raftctl("explain allow-next-revert --to 3").out
-    assert "entry 100, the last committed one, is also on the disks of node 1" in out
-    assert "1 of 2 nodes needed" in out
+    assert "100, is also stored on node 1" in out
+    assert "only 1 of the 2 copies" in out
 
 
 def test_a_change_of_voters_is_counted_while_both_sets_must_agree_and_afterwards(cluster, raftctl):

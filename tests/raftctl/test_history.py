@@ -76,7 +76,7 @@ def test_silent_and_older_nodes_are_named(cluster, raftctl):
     assert ([1], False) == (result.data["nodes"], result.data["complete"])
     silent, older = result.document["warnings"]
     assert "node 3, which does not answer" in silent
-    assert "node 2, as its version" in older
+    assert "node 2, because version" in older
 
 
 def test_a_history_that_no_node_gives_is_an_error(cluster, raftctl):

@@ -164,9 +164,7 @@ def test_a_write_whose_outcome_is_unknown_is_sent_to_no_other_node(cluster, raft
 def test_after_a_lost_reply_the_hint_is_the_command_that_shows_the_key(cluster, raftctl, key, typed):
     cluster.answers(f"/v1/kv/{key}", *[httpx.ReadTimeout("slow")] * 9, method="PUT")
     hint = raftctl("kv put --timeout 0 -o json --", key, "blue", code=7).error["hint"]
-    assert hint.startswith(
-        f"it may have been carried out; check with: raftctl kv get {typed}; a longer --timeout retries it"
-    )
+    assert hint.startswith(f"the write may have taken effect; check with: raftctl kv get {typed}; with a longer --timeout")
 
 
 @pytest.mark.parametrize(("line", "method"), [("kv put colour blue", "PUT"), ("kv delete colour", "DELETE")])
@@ -175,7 +173,7 @@ def test_an_unknown_outcome_speaks_of_nothing_that_a_user_of_this_program_cannot
     unknown = problem(504, "outcome_unknown", hint="read the key, or repeat with the same Idempotency-Key")
     cluster.answers("/v1/kv/colour", *[unknown] * 9, method=method)
     hint = raftctl(f"{line} --timeout 0 -o json", code=7).error["hint"]
-    assert "raftctl kv get colour; a longer --timeout retries it, and the write still happens only once" in hint
+    assert "raftctl kv get colour; with a longer --timeout" in hint
     assert "Idempotency-Key" not in hint
 
 
@@ -229,7 +227,7 @@ def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl
 def test_a_read_that_is_not_answered_in_time_says_what_to_check(cluster, raftctl):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 9, method="GET")
     error = raftctl(f"kv get colour -e {url(1)} --timeout 0 -o json", code=4).error
-    assert f"are the nodes running? see: raftctl -e {url(1)} status" == error["hint"]
+    assert f"check that the nodes are running: raftctl -e {url(1)} status" == error["hint"]
 
 
 # -- long lists ------------------------------------------------------------------------------------
@@ -261,7 +259,7 @@ def test_a_list_without_keys_is_a_whole_document(cluster, raftctl):
 
 def test_a_limit_cuts_a_list_and_says_so(many, raftctl):
     cut = raftctl("kv list --limit 25 -o json")
-    assert (25, False, ["there are more keys than 25"]) == (
+    assert (25, False, ["only the first 25 keys are shown (--limit)"]) == (
         len(cut.data["items"]),
         cut.data["complete"],
         cut.document["warnings"],

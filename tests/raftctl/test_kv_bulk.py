@@ -86,7 +86,7 @@ def test_an_export_is_imported_from_a_pipe(keys, raftctl, monkeypatch):
 def test_an_export_says_whether_it_is_of_one_moment(cluster, keys, raftctl, tmp_path):
     assert raftctl("kv export -o json --to", str(tmp_path / "one")).data["consistent"]
     cluster.hooks.append(lambda _request: cluster.nodes[1].update(committed=log_id(100 + len(cluster.requests))))
-    assert "different moments" in raftctl("kv export --to", str(tmp_path / "two")).err
+    assert "may not be consistent" in raftctl("kv export --to", str(tmp_path / "two")).err
 
 
 def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raftctl, tmp_path):
@@ -99,7 +99,7 @@ def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raf
 def test_an_import_names_what_it_overwrites_and_skips_what_changes_meanwhile(cluster, keys, raftctl, tmp_path):
     file = tmp_path / "keys.jsonl"
     file.write_text("\n".join(json.dumps({"key": key, "value": "new"}) for key in ("c", "b", "a/1")))
-    assert "2 keys overwritten (--missing keeps those): a/1, b" in raftctl(f"kv import {file} --dry-run").out
+    assert "2 keys overwritten (--missing skips these): a/1, b" in raftctl(f"kv import {file} --dry-run").out
     assert 1 == raftctl(f"kv import {file} --missing --dry-run -o json").data["written"]
     raftctl(f"kv import {file}", code=2)
     before_the_first_write(cluster, {b"b": (b"newer", 50)})

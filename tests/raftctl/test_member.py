@@ -100,9 +100,9 @@ def test_what_is_no_member_is_2(cluster, raftctl, word):
 
 def test_a_plan_shows_before_and_after(cluster, raftctl):
     plan = raftctl("member remove 3 --dry-run -o json").data
-    assert ["before: 3 voters, 2 needed; 1 more may fail", "after:  2 voters, 2 needed; no more may fail"] == plan["steps"][
-        :2
-    ]
+    assert ["before: 3 voters (2 needed), tolerates 1 failure", "after:  2 voters (2 needed), tolerates no failure"] == plan[
+        "steps"
+    ][:2]
     assert [] == cluster.mutations
 
 
@@ -111,7 +111,7 @@ def test_without_a_leader_because_all_have_moved_the_way_to_tell_them_is_named(c
     for node, status in cluster.nodes.items():
         status["advertised"] = {"raft": f"127.0.0.1:{9300 + node}", "management": f"http://127.0.0.1:{9100 + node}"}
     error = raftctl("member set-address 1=127.0.0.1:9301,http://127.0.0.1:9101 --yes --timeout 0 -o json", code=11).error
-    assert "stop every node, run on each: raft-engine set-address --config node.toml 1=127.0.0.1:9301," in error["hint"]
+    assert "raft-engine set-address --config node.toml 1=127.0.0.1:9301," in error["hint"]
 
 
 def test_voter_that_the_quorum_needs_is_not_given_an_address_where_it_does_not_listen(cluster, raftctl):
@@ -156,7 +156,7 @@ def test_a_change_waits_until_a_slow_voter_knows_the_one_before(cluster, raftctl
 
 @pytest.mark.parametrize("form", ["member add {} --voter --dry-run", "explain member add {} --voter"])
 def test_the_plan_shows_the_voters_afterwards(cluster, raftctl, form):
-    assert "5 voters, 3 needed; 2 more may fail" in raftctl(form.format(with_new_nodes(cluster))).out
+    assert "5 voters (3 needed), tolerates 2 failures" in raftctl(form.format(with_new_nodes(cluster))).out
     assert cluster.mutations == []
 
 

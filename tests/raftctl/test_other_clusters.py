@@ -282,7 +282,7 @@ def test_doctor_of_a_member_without_its_disk_advises_no_init(cluster, raftctl, c
     found = raftctl(f"doctor {context}-e {url(3)} -o json", code=11).data["findings"]
     (fix,) = {one["fix"] for one in found}
     assert fix.endswith(f": raftctl rejoin-node 3 --blank {context}-e {url(1)}")
-    assert "has node 3" in found[0]["evidence"]
+    assert "has member 3" in found[0]["evidence"]
     assert fix == raftctl(f"init {context}-e {url(3)} -o json", code=5).error["hint"]
 
 

@@ -114,7 +114,7 @@ def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl
 def test_what_a_context_lacks_does_not_depend_on_the_choice_of_its_balancer(cluster, raftctl, node):
     name_only(raftctl, url(ELSEWHERE))
     forward(cluster, node)
-    assert findings(raftctl)["endpoints"]["evidence"] == "the context demo names no member's own address"
+    assert findings(raftctl)["endpoints"]["evidence"] == "context demo has no direct address of any member"
 
 
 @pytest.mark.parametrize("leader", [None, 1, 3])

@@ -186,8 +186,8 @@ def test_a_learner_needs_a_report_or_a_reason():
 def test_a_survivor_that_cannot_start_is_no_part_of_a_quorum(raftctl, reported):
     (reported / "n2.json").write_text(json.dumps(report(2, entry(5, 20), problems=[{"kind": "lost_entries"}])))
     got = raftctl(f"recover plan {reported}/n1.json {reported}/n2.json --lost 3=burnt")
-    assert "1 of 3 voters is left" in got.out
-    assert "writes that nodes 2 and 3 acknowledged" in got.out
+    assert "1 of 3 voters left" in got.out
+    assert "writes that only nodes 2 and 3 stored" in got.out
 
 
 def test_contact_in_a_later_term_says_nothing_about_the_chosen_log():
@@ -210,7 +210,7 @@ def reported(tmp_path, cluster) -> Path:
 
 def test_the_plan_is_written_and_says_what_to_type(raftctl, reported):
     got = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
-    assert "1 of 3 voters is left, 2 are needed" in got.out
+    assert "1 of 3 voters left, 2 needed" in got.out
     assert "entries 31 to 40 may never have been acknowledged" in got.out
     assert f"new-cluster --config node.toml --plan {reported}/plan.json --confirm orders\n" in got.out
     assert f"recover finish {reported}/plan.json --add 2=127.0.0.1:9202,URL --add 3=127.0.0.1:9203,URL" in got.out
@@ -218,7 +218,7 @@ def test_the_plan_is_written_and_says_what_to_type(raftctl, reported):
     assert (plan.chosen, plan.survivors[0].last) == (1, EntryId(5, 1, 40))
     assert [(lost.node_id, lost.reason) for lost in plan.lost] == [(2, "burnt"), (3, "burnt")]
     again = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json", code=2)
-    assert "exists already" in again.err
+    assert "already exists" in again.err
 
 
 def test_the_command_for_a_served_class_names_it(raftctl, reported):
@@ -262,9 +262,9 @@ def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reporte
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("{0}/n1.json {0}/n1.json", "are both of node 1"),
-        ("{0}/n1.json --lost 1=burnt", "node 1 is reported and --lost"),
-        ("{0}/n1.json --lost 2", "not NODE=WHY"),
+        ("{0}/n1.json {0}/n1.json", "both reports of node 1"),
+        ("{0}/n1.json --lost 1=burnt", "also named in --lost"),
+        ("{0}/n1.json --lost 2", "expected NODE=WHY"),
         ("{0}", "is a directory"),
         ("{0}/other", "is not a report"),
     ],

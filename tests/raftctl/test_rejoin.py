@@ -140,7 +140,7 @@ def test_a_node_whose_directory_was_taken_away_under_it_is_refused_for_that(clus
 def test_a_node_that_does_not_answer_is_to_be_started_as_it_is_or_restarted(cluster, raftctl):
     cluster.down[3] = REFUSED
     hint = raftctl(f"{LINE} -o json", code=5).error["hint"]
-    assert hint.startswith("start or restart its process with its old data directory; only if that is lost")
+    assert hint.startswith("start or restart its process with its old data directory; only if that directory is lost")
 
 
 def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
@@ -498,7 +498,9 @@ def test_an_older_copy_is_not_advised_to_start_empty_without_a_quorum_to_admit_i
     cluster.nodes[3].update(alarms=[{"code": "older_copy", "detail": "d", "hint": "h", "node": 3}])
     cluster.down[2] = REFUSED
     hint = raftctl(f"{line} -o json", code=5).error["hint"]
-    assert "stop node 3 and restore the data directory that it used last; re-adding it empty needs a quorum" in hint
+    assert (
+        "stop node 3 and restore the data directory that it used last; the node can rejoin empty only while a quorum" in hint
+    )
     assert "--blank" not in hint
 
 

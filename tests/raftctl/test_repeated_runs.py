@@ -66,7 +66,7 @@ def test_a_rehearsed_resume_shows_the_rules_that_refuse_it(cluster, raftctl, kil
     plan = raftctl(f"runs resume {the_run().run_id} --dry-run -o json", code=5).data
     assert {"rule": "quorum-stays", "verdict": "fail"}.items() <= plan["rules"][0].items()
     fix = next(one["fix"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "unfinished-runs")
-    assert "refused at present" in fix
+    assert "would be refused now" in fix
 
 
 def test_a_resume_is_rehearsed_while_no_node_answers(cluster, raftctl, killer):

@@ -58,7 +58,7 @@ def test_of_the_writes_after_a_revision_those_come_back_that_nothing_followed(ra
     restore = f"backup restore-keys {file} --all --confirm demo --dry-run"
     plan = raftctl(f"{restore} --after 1").out
     assert "write 2 keys" in plan
-    assert "1 key skipped, changed since the backup: cfg/x" in plan
+    assert "1 key skipped (changed since the backup): cfg/x" in plan
     assert raftctl(f"{restore} --after 1 -o json").data["skipped"] == ["cfg/x"]
     assert "write 4 keys" in raftctl(restore).out
     assert "cannot be combined" in raftctl(f"{restore} --after 1 --delete-newer", code=2).err
@@ -68,14 +68,14 @@ def test_what_was_deleted_comes_back_and_newer_values_stay(raftctl, cluster, fil
     cluster.keys |= {b"a": (b"written since", 90), b"new": (b"written since", 91)}
     restore = f"backup restore-keys {file} --all --confirm demo --yes"
     plan = raftctl(f"{restore} --dry-run").out
-    assert "1 key written over a newer value (--missing keeps those): a" in plan
-    assert "1 key not in the backup, left here (see --delete-newer): new" in plan
-    assert "put back: 3 keys\n" in raftctl(f"{restore} --missing").out
+    assert "1 key overwritten with an older value (--missing skips these): a" in plan
+    assert "1 key kept (not in the backup; see --delete-newer): new" in plan
+    assert "restored: 3 keys\n" in raftctl(f"{restore} --missing").out
     assert {key: value for key, (value, _) in cluster.keys.items()} == KEYS | {
         b"a": b"written since",
         b"new": b"written since",
     }
-    assert "1 key written over a newer value" in raftctl(restore).out
+    assert "1 key overwritten with an older value" in raftctl(restore).out
     assert cluster.keys[b"a"][0] == b"1"
 
 
@@ -86,7 +86,7 @@ def test_deletions_after_a_revision_can_be_repeated(raftctl, cluster, file):
     cluster.keys |= {key: (value, number) for number, (key, value) in enumerate(KEYS.items(), 1)}
     cluster.keys |= {b"gone": (b"v", 3), b"later": (b"v", 4), b"new": (b"v", 90)}
     restore = f"backup restore-keys {file} --all --after 3 --confirm demo --yes"
-    assert "1 key deleted in the backup, left here (see --deletions): gone" in raftctl(f"{restore} --dry-run").out
+    assert "1 key kept (deleted in the backup; see --deletions): gone" in raftctl(f"{restore} --dry-run").out
     assert "deleted: 1" in raftctl(f"{restore} --deletions").out
     assert {*KEYS, b"later", b"new"} == {*cluster.keys}
     cluster.keys[b"x"] = (b"v", 50)

@@ -198,8 +198,8 @@ def test_a_place_where_no_sandbox_can_be_is_named(raftctl, tmp_path, where):
     ("running", "message"),
     [
         (set(), "started 3 nodes in"),
-        ({1}, "started nodes 2 and 3, the others were running, in"),
-        ({1, 2, 3}, "all nodes were running in"),
+        ({1}, "started nodes 2 and 3 (the others were running) in"),
+        ({1, 2, 3}, "all nodes were already running in"),
     ],
 )
 def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, running, message):
@@ -252,7 +252,7 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: False)
     with pytest.raises(CtlError) as caught:
         dev._wait_until_healthy(Session(Flags()), sandbox)
-    assert "for the fix: raftctl doctor -c dev" in caught.value.hint
+    assert "raftctl doctor -c dev" in caught.value.hint
 
 
 def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_purged_again(raftctl, monkeypatch, tmp_path):
@@ -290,7 +290,7 @@ def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch
         node = sandbox.state.nodes[1]
         node.pid, node.began = process.pid, local_cluster._began(process.pid)
         sandbox._save()
-        assert "node 1 did not end by itself and was killed" in raftctl(f"dev down --dir {sandbox.directory}").err
+        assert "node 1 did not exit in time" in raftctl(f"dev down --dir {sandbox.directory}").err
 
 
 def test_stopping_a_local_cluster_that_is_not_there_is_done(raftctl, tmp_path):

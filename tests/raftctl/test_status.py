@@ -68,7 +68,7 @@ def test_without_any_answer_all_nodes_are_waited_for(cluster, raftctl, timeouts)
 
 def test_status_has_a_row_for_each_node(cluster, raftctl):
     rows = raftctl("status").out.splitlines()
-    assert rows[0] == "Cluster demo: node 1 leads term 2; 3 of 3 voters up, 2 needed; 1 more may fail"
+    assert rows[0] == "Cluster demo: node 1 leads term 2; 3 of 3 voters up, tolerates 1 failure"
     assert [row.split()[0] for row in rows[3:6]] == ["1", "2", "3"]
 
 
@@ -131,7 +131,7 @@ def test_health_says_how_it_is_by_its_exit_code(cluster, raftctl, prepare, code)
     ("prepare", "measured"),
     [
         (lambda _cluster: None, "at most 0 entries behind"),
-        (lambda cluster: cluster.lead(None), "unknown: no node leads"),
+        (lambda cluster: cluster.lead(None), "unknown: no leader"),
         (lambda cluster: cluster.down.update({3: REFUSED}), "node 3 unreachable; the others at most 0 entries behind"),
         (lambda cluster: cluster.down.update({2: REFUSED, 3: REFUSED}), "node 2 unreachable and node 3 unreachable"),
         (
@@ -187,14 +187,14 @@ def admitted(cluster):
 )
 def test_a_voter_on_which_the_next_write_cannot_count_is_not_up_whatever_it_answers(cluster, raftctl, prepare, why):
     prepare(cluster)
-    assert "2 of 3 voters up, 2 needed; no more may fail" in raftctl("status", code=None).out
+    assert "2 of 3 voters up, tolerates no failure" in raftctl("status", code=None).out
     checks = {check["name"]: check["measured"] for check in raftctl("health -o json", code=10).data["checks"]}
-    assert f"node 3 {why}; no more may fail" == checks["members"]
+    assert f"node 3 {why}; tolerates no failure" == checks["members"]
     assert "2 of 3 voters up, 2 needed" == checks["quorum"]
     cluster.down[2] = REFUSED
     assert "NO QUORUM" in raftctl("status").out
     members = next(check for check in raftctl("health -o json", code=11).data["checks"] if check["name"] == "members")
-    assert f"node 2 does not answer and node 3 {why}; too few for writes" == members["measured"]
+    assert f"node 2 does not answer and node 3 {why}; too few voters for writes" == members["measured"]
 
 
 @pytest.mark.parametrize("state", ["probe", "replicate", "snapshot"])
@@ -209,7 +209,7 @@ def test_without_a_leader_a_node_that_answers_counts(cluster, raftctl):
     cluster.nodes[3]["advertised"] = {"raft": "127.0.0.1:9999", "management": ""}
     assert all(words in raftctl("status").out.lower() for words in ("no leader", "2 of 3 voters up"))
     cluster.nodes[3].update(WIPED)
-    assert "1 of 3 voters up, 2 needed; NO QUORUM" in raftctl("status").out
+    assert "1 of 3 voters up, 2 needed. NO QUORUM" in raftctl("status").out
 
 
 @pytest.mark.parametrize("command", ["status", "health", "doctor"])
@@ -218,7 +218,7 @@ def test_writes_are_not_called_impossible_while_a_follower_hears_its_leader(clus
     cluster.down.update({2: REFUSED, 3: REFUSED})
     printed = " ".join(raftctl(command, code=None).out.split())
     assert "leader 2 does not answer but still has a follower, so writes may be possible" in printed
-    assert [] == [claim for claim in ("impossible", "too few for writes", "no leader") if claim in printed]
+    assert [] == [claim for claim in ("impossible", "too few voters for writes", "no leader") if claim in printed]
 
 
 @pytest.mark.parametrize("command", ["status", "nodes"])
@@ -304,13 +304,13 @@ def test_a_permission_is_shown_with_target_leader_term_and_what_is_left_of_it(cl
     if is_down:
         cluster.down[3] = httpx.ConnectError("[Errno 111] Connection refused")
     row = next(line for line in raftctl("status", code=None).out.splitlines() if line.split()[:1] == ["3"])
-    assert "may rejoin once with less data for 1 m 30 s, granted by leader 1 of term 2" in row
+    assert "may rejoin once with less data for 1 m 30 s (allowed by node 1 in term 2)" in row
 
 
 def test_without_a_wait_no_duration_is_reported(cluster, raftctl, clock):
     cluster.down[3] = REFUSED
-    assert raftctl("health --wait --timeout 0", code=10).err.endswith("not healthy; polled once (--timeout 0)\n")
-    assert raftctl("health --wait --timeout 9s", code=10).err.endswith("not healthy within 9 s\n")
+    assert raftctl("health --wait --timeout 0", code=10).err.endswith("(polled once: --timeout 0)\n")
+    assert raftctl("health --wait --timeout 9s", code=10).err.endswith("healthy within 9 s\n")
 
 
 def test_member_list_is_nodes(cluster, raftctl):

@@ -127,7 +127,9 @@ def test_doctor_does_not_interrupt_a_run_for_a_quorum(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/stop-raft")
     cluster.elect(None, 2)
     cluster.down[1] = REFUSED
-    assert "stopped engine, unless a run is still at work" in raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
+    assert (
+        "stopped engine, unless a run is still in progress" in raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
+    )
 
 
 def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):

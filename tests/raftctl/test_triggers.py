@@ -197,7 +197,7 @@ def test_an_election_without_pre_vote_is_moderate_without_a_leader(cluster, raft
 
 def test_elect_on_the_leader_changes_nothing_and_says_so(cluster, raftctl):
     assert "already" in raftctl("elect --node 1 --yes").out
-    assert "node 1 already leads term 2, and continues" in raftctl("elect --node 1 --dry-run").out
+    assert "node 1 already leads term 2, and stays" in raftctl("elect --node 1 --dry-run").out
 
 
 def test_a_purge_says_what_was_asked_when_it_is_cut(cluster, raftctl):
@@ -209,7 +209,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
     error = raftctl("purge-log --upto 70 --yes -o json", code=5).error
     assert ["snapshot-covers"] == error["rule_ids"]
-    assert "up to 70 is refused" in error["message"]
+    assert "up to entry 70" in error["message"]
     assert error["measured"]["snapshot-covers"] == {"measured": "node 1 has no snapshot", "threshold": "a snapshot"}
     assert "raftctl snapshot --node 1" in error["hint"]
     assert [] == cluster.mutations
@@ -218,8 +218,8 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
 @pytest.mark.parametrize(
     ("upto", "hint"),
     [
-        (70, "add --snapshot, or first: raftctl snapshot --node 1; without --strict it purges up to 50"),
-        (1000, "node 1 has applied 100 entries, and no snapshot can cover more; omit --strict"),
+        (70, "add --snapshot, or first run: raftctl snapshot --node 1; without --strict, the log is purged up to entry 50"),
+        (1000, "node 1 has applied only 100 entries, so no snapshot can cover more; leave out --strict"),
     ],
 )
 def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftctl, upto, hint):
@@ -385,7 +385,7 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
     hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
-    assert ("add --snapshot, or first: raftctl snapshot --node 2" == hint) is not stopped
+    assert ("add --snapshot, or first run: raftctl snapshot --node 2" == hint) is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 
@@ -451,7 +451,7 @@ def test_a_leader_without_a_quorum_is_warned_of(cluster, raftctl, line):
 
 def test_a_second_permission_to_revert_is_warned_of(cluster, raftctl):
     assert "may revert" not in raftctl("allow-next-revert --to 2 --yes --confirm demo").err
-    assert "node 2 may revert" in raftctl("allow-next-revert --to 3 --yes --confirm demo").err
+    assert "node 2 is allowed to rejoin" in raftctl("allow-next-revert --to 3 --yes --confirm demo").err
 
 
 @pytest.mark.parametrize(
@@ -510,7 +510,7 @@ def test_a_purge_takes_the_snapshot_that_it_needs(cluster, raftctl, upto, taken,
 def test_a_permission_for_a_running_node_is_said_to_end_with_the_next_write(cluster, raftctl, runs):
     cluster.nodes[3]["state"] = "follower" if runs else "shutdown"
     said = raftctl("allow-next-revert --to 3 --yes --confirm demo").err
-    assert ("ends as soon as it acknowledges" in said) is runs
+    assert ("ends when it acknowledges" in said) is runs
 
 
 def test_a_stopped_engine_is_started(cluster, raftctl):

@@ -105,7 +105,7 @@ def test_a_node_that_is_down_is_a_row_and_10(cluster, raftctl):
     cluster.down[3] = REFUSED
     data = raftctl("verify digest -o json", code=10).data
     assert (data["equal"], data["complete"], data["nodes"][2]["error"]["code"]) == (True, False, "unreachable")
-    assert "node 3 is unknown" in raftctl("verify digest", code=10).out
+    assert "node 3 could not be checked" in raftctl("verify digest", code=10).out
 
 
 DAMAGED = {"code": "state_damaged", "detail": "the key-value store on disk is damaged", "hint": "", "node": 3}
