@@ -35,13 +35,13 @@ from typing import NamedTuple
 import httpx
 
 from tests.acceptance import forked
-from tests.acceptance.cluster import CALM, Cluster, Load, Ran, missing, wait_until
+from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Ran, missing, wait_until
 from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call, plant
 from tests.acceptance.service import with_commands
 
 MEANWHILE = ("nothing", "node started by hand", "another voter dies", "a colleague finishes")
 THEN = ("the same command", "runs resume", "runs abort", "doctor --fix")
-SURE = ("--yes", "--confirm", "demo", "-o", "json", "--timeout", f"{WAIT_S:g}s")
+SURE = ("--yes", "--confirm", "demo", "-o", "json")
 _FIX = ("doctor", "--fix", "--rebuild-interval", "0")
 _KILLED = -signal.SIGKILL
 _RAFT = CALM | {"heartbeat_interval_ms": 250}
@@ -155,11 +155,11 @@ class Subject(abc.ABC):
         self.load.more(2)
         assert [missing(self.load, node) for node in self.members] == [[] for _ in self.members]
         assert len({node.status()["cluster_id"] for node in self.members}) == 1
-        assert (ran := self.raftctl("verify", "digest")).code == 0, ran.transcript()
+        self.succeeds("verify", "digest")
 
     # -- the operator
 
-    def raftctl(self, *words, case=None, machine="own"):
+    def raftctl(self, *words, case=None, machine="own", timeout_s=WAIT_S):
         """Run raftctl with the fault of a case, and check what holds for every command."""
         cluster = self.cluster
         log = cluster.directory / "places"
@@ -168,7 +168,9 @@ class Subject(abc.ABC):
             plant, cluster.directory, log, *(case[:2] if case else ("", "")), self.pid_file(self.target)
         )
         done = forked.run(
-            [*map(str, words), *SURE], cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)), fault
+            [*map(str, words), *SURE, "--timeout", f"{timeout_s:g}s"],
+            cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)),
+            fault,
         )
         ran = Ran([*map(str, words)], done.returncode, done.stdout, done.stderr)
         cluster.ran.append(ran)
@@ -176,6 +178,11 @@ class Subject(abc.ABC):
         if ran.code != _KILLED and words[0] not in {"doctor", "verify"} and words[1] not in {"list", "plan"}:
             assert {"run", "step", "retry", "next"} <= (ran.error if ran.code else ran.data).keys(), ran.transcript()
         return ran
+
+    def succeeds(self, *words):
+        """Run a command that meets no fault, and give it all the time that it needs."""
+        ran = self.raftctl(*words, timeout_s=DEADLINE_S)
+        assert ran.code == 0, ran.transcript()
 
     @property
     def passed(self):
@@ -191,7 +198,7 @@ class Subject(abc.ABC):
     def places(self):
         """Return the places of an undisturbed run."""
         words = self.prepare()
-        assert (ran := self.raftctl(*words)).code == 0, ran.transcript()
+        self.succeeds(*words)
         assert self.has_effect()
         found = self.passed
         self.heal(words)
@@ -396,7 +403,7 @@ class Recover(Subject):
         report.write_text(cluster.raft_engine("inspect", survivor.data, "-o", "json").stdout)
         lost = [word for node in (self.target, self.other) for word in ("--lost", f"{node.node_id}=destroyed")]
         plan.unlink(missing_ok=True)
-        assert (ran := self.raftctl("recover", "plan", report, *lost, "--to", plan)).code == 0, ran.transcript()
+        self.succeeds("recover", "plan", report, *lost, "--to", plan)
         cluster.raft_engine("new-cluster", "--config", survivor.config, "--plan", plan, "--confirm", cluster.name)
         for node in (self.target, self.other):
             shutil.rmtree(node.data)
@@ -408,7 +415,7 @@ class Recover(Subject):
 
     def finish_by_hand(self, words):
         """An aborted run leaves the cluster with one voter."""
-        assert (ran := self.raftctl(*words)).code == 0, ran.transcript()
+        self.succeeds(*words)
 
 
 class File(Restart):

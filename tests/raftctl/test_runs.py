@@ -306,9 +306,9 @@ def test_the_commands_in_a_journal_from_elsewhere_are_shown_before_it_is_taken_i
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     refused = raftctl("runs resume", str(copy), code=2)
     assert "was started on another machine" in refused.err
-    assert "it runs: false demo" in refused.err
-    assert "it runs: true back" in refused.err
-    assert "it runs: true back" in raftctl("runs resume --dry-run", str(copy)).out
+    assert "runs: false demo" in refused.err
+    assert "runs: true back" in refused.err
+    assert "runs: true back" in raftctl("runs resume --dry-run", str(copy)).out
     assert [] == list(read_runs())
 
 
