@@ -26,7 +26,7 @@ from raft_engine.lifecycle.copy_evidence import Evidence, gather
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.state_note import read_note, write_note
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.identity import Copied, Identity
 from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.credentials import NodeTls
@@ -112,10 +112,8 @@ def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
     async def ask(address: str, request: BootstrapRequest) -> BootstrapReply:
         return await bootstrap_call(address, identity.cluster, request, ASK_TIMEOUT_S, tls)
 
-    try:
+    with disk_errors("reading the copy", path):
         return asyncio.run(gather(path, identity, ask))
-    except OSError as error:
-        raise storage_failed(error, "reading the copy", path) from error
 
 
 def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:

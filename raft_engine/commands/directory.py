@@ -9,7 +9,7 @@ from pathlib import Path
 from raft_engine.node_config import NodeConfig
 from raft_engine.storage.directory.misplaced_data import data_elsewhere, holds_data
 from raft_engine.storage.directory.private_directory import check_private
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.identity import check_belongs, load_identity
 
 
@@ -23,7 +23,7 @@ def check_usable(config: NodeConfig) -> None:
         StorageFailed: The disk failed.
     """
     path = config.data_dir
-    try:
+    with disk_errors("opening the data directory", path):
         try:
             path.lstat()
         except FileNotFoundError:
@@ -32,8 +32,6 @@ def check_usable(config: NodeConfig) -> None:
         files = Files()
         check_private(path, files)
         identity = load_identity(path, files)
-    except OSError as error:
-        raise storage_failed(error, "opening the data directory", path) from error
     if identity is not None:
         check_belongs(identity, path, config.cluster, config.node_id)
 

@@ -47,7 +47,7 @@ from raft_engine.kv.connections import (
 from raft_engine.kv.extension import read_block
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.kv.write_ahead_log import WriteAheadLog
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -282,14 +282,12 @@ class Database:
         Raises:
             StorageFailed, Damaged: The commits may be lost.
         """
-        try:
+        with disk_errors("syncing the state machine", self.path):
             self._files.fsync(self.wal.descriptor)
             self._files.fsync_dir(self.path.parent)
             self.shrink()
             self.check_in_place()
             return self.file_size()
-        except OSError as error:
-            raise storage_failed(error, "syncing the state machine", self.path) from error
 
     def check_in_place(self) -> None:
         """Check that the next start would find the files that are being written.

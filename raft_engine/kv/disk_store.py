@@ -66,7 +66,7 @@ from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.bulk_space import require_space
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import NodeId
@@ -209,11 +209,9 @@ class DiskStore(KeyValueStore, SendsFile):
         """How long the thread will need for the last applied batch."""
         # wakes the thread, and callers that wait for it
         self._changed = threading.Condition(self._gate)
-        try:
+        with disk_errors("opening the state machine", directory):
             number = self._clean_up()
             self._parent = directory.parent.stat()
-        except OSError as error:
-            raise storage_failed(error, "opening the state machine", directory) from error
         self._number = number
         database = Database(self._path(number), self._files, cluster_id)
         self._now = _Now((_Layer(),), database, Lister(database), ReadCache())
@@ -295,11 +293,9 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         building = self._directory / _BUILDING_NAME
-        try:
+        with disk_errors("restoring the state machine", self._directory):
             self._remove(building)
             build_database(building, chunks, last_log_id, self._files)
-        except OSError as error:
-            raise storage_failed(error, "restoring the state machine", self._directory) from error
         self._replace_by(building)
 
     def _replace_by(self, path: Path) -> None:
@@ -324,20 +320,16 @@ class DiskStore(KeyValueStore, SendsFile):
     def _put_in_place(self, path: Path) -> Database:
         """Make a complete and durable file the one that a start would open, and open it."""
         self._number = number = self._number + 1
-        try:
+        with disk_errors("restoring the state machine", self._directory):
             self._files.rename(path, self._path(number))
             self._files.fsync_dir(self._directory)
-        except OSError as error:
-            raise storage_failed(error, "restoring the state machine", self._directory) from error
         return Database(self._path(number), self._files, self._cluster_id)
 
     def _discard(self, replaced: _Now) -> None:
         replaced.lister.close()
         replaced.database.close()
-        try:
+        with disk_errors("removing the replaced state machine", self._directory):
             self._remove(replaced.database.path)  # open views keep their file
-        except OSError as error:
-            raise storage_failed(error, "removing the replaced state machine", self._directory) from error
 
     def flush(self) -> None:
         """Return when everything applied so far is in the database.
@@ -628,10 +620,8 @@ class DiskStore(KeyValueStore, SendsFile):
         return database.wal.held.size > min(allowed, HELD_BACK_BYTES_MAX)
 
     def _free_bytes(self) -> int:
-        try:
+        with disk_errors("measuring the free space", self._directory):
             return self._files.free_bytes(self._directory)
-        except OSError as error:
-            raise storage_failed(error, "measuring the free space", self._directory) from error
 
     def _limit_views(self, database: Database) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""

@@ -29,7 +29,7 @@ from raft_engine.kv.database import Database, Pinned, require_cluster, tables_of
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.stream import digest_steps
 from raft_engine.storage.bulk_space import require_space
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.gradual_delete import free
 from raft_engine.types.log_id import LogId
 
@@ -144,7 +144,7 @@ class HeldDatabase:
         """Continue with a file without a name that `fill` has written, unless closed meanwhile."""
         files = self._files
         path = self._database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
-        try:
+        with disk_errors("copying the state machine", path):
             # the copy, and what a checkpoint may add to the file
             require_space(files, path.parent, self._database.file_size() + self._database.wal.held.size)
             descriptor = files.open(path, create=True)
@@ -160,8 +160,6 @@ class HeldDatabase:
                 if descriptor >= 0:
                     files.close(descriptor)
                 files.unlink(path)
-        except OSError as error:
-            raise storage_failed(error, "copying the state machine", path) from error
 
     def _report_read(self) -> None:
         on_read, self._on_read = self._on_read, None

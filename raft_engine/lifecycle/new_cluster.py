@@ -25,7 +25,7 @@ from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, 
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
 from raft_engine.storage.directory.wipe import finish_interrupted
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.identity import DirectoryLock, Identity, check_belongs, load_identity, new_incarnation
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
@@ -82,7 +82,7 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
         StorageFailed: The disk failed.
     """
     path = site.directory
-    try:
+    with disk_errors("making a new cluster", path):
         prepare_directory(path, _FILES)
         lock = DirectoryLock(path, _FILES)
         try:
@@ -95,8 +95,6 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
-    except OSError as error:
-        raise storage_failed(error, "making a new cluster", path) from error
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, opened
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.replacement import UPLOAD_NAME
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors, open_file
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.membership import NodeAddress
 
@@ -83,16 +83,13 @@ class UploadedBackup:
             self._checksum, self._received = part.checksum, 0
         if part.offset > self._received:
             return  # the reply says where to continue
-        try:
-            descriptor = self._files.open(self._path, create=True)
-            try:
-                if self._received == 0:
-                    self._files.cut(descriptor, 0)
-                self._files.pwrite(descriptor, part.data, part.offset)
-            finally:
-                self._files.close(descriptor)
-        except OSError as error:
-            raise storage_failed(error, "keeping an uploaded backup", self._path) from error
+        with (
+            disk_errors("keeping an uploaded backup", self._path),
+            open_file(self._files, self._path, create=True) as descriptor,
+        ):
+            if self._received == 0:
+                self._files.cut(descriptor, 0)
+            self._files.pwrite(descriptor, part.data, part.offset)
         self._received = max(self._received, part.offset + len(part.data))
 
     def _begin(self, cluster_id: str) -> None:

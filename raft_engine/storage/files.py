@@ -12,6 +12,8 @@ import errno
 import fcntl
 import os
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -284,6 +286,25 @@ def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
         advice = "this user cannot create it: choose another data_dir, or create it with this user as its owner"
     message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path})"
     return StorageFailed(message, error_name=name, hint=advice)
+
+
+@contextmanager
+def disk_errors(doing: str, path: Path) -> Iterator[None]:
+    """Translate an `OSError` of the block with `storage_failed`."""
+    try:
+        yield
+    except OSError as error:
+        raise storage_failed(error, doing, path) from error
+
+
+@contextmanager
+def open_file(files: Files, path: Path, **options: bool) -> Iterator[int]:
+    """Yield a descriptor that is closed after the block. `options` are those of `Files.open`."""
+    descriptor = files.open(path, **options)
+    try:
+        yield descriptor
+    finally:
+        files.close(descriptor)
 
 
 def sync_directories(files: Files, *directories: Path) -> None:

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.hard_state import Generations, HardStateFile, read_generations
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
@@ -86,7 +86,7 @@ def claim_log(path: Path, files: Files) -> None:
         Damaged: It is another log.
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("checking the log's generation", path):
         if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
             _name_next_log(path, files)
             return
@@ -106,8 +106,6 @@ def claim_log(path: Path, files: Files) -> None:
         save_generations(path, files, generation=renewed)
         write_generation(path, renewed, files)
         save_generations(path, files, retired=stored.generation)
-    except OSError as error:
-        raise storage_failed(error, "checking the log's generation", path) from error
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
         path / LOG_DIRECTORY,

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
 from raft_engine.storage.two_slots import TwoSlots, newest_slot, read_slots
 from raft_engine.types.hard_state import HardState
@@ -121,11 +121,8 @@ def read_generations(directory: Path, files: Files) -> Generations:
 
 
 def _read(path: Path, files: Files) -> tuple[bytes, bool]:
-    descriptor = files.open(path, write=False)
-    try:
+    with open_file(files, path, write=False) as descriptor:
         slots = read_slots(files, descriptor, HARD_STATE_MAGIC, str(path))
-    finally:
-        files.close(descriptor)
     return newest_slot(slots, str(path), NEW_INCARNATION_HINT).value, None not in slots
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.errors import Damaged, StorageError
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
 from raft_engine.storage.log.format import Scan, SegmentHeader, decode_segment_header, scan_segment
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
@@ -40,11 +40,8 @@ def read_marks(path: Path, files: Files) -> Marks:
         OSError: A system call failed.
     """
     marks_path = path / LOG_DIRECTORY / MARKS_NAME
-    descriptor = files.open(marks_path, write=False)
-    try:
+    with open_file(files, marks_path, write=False) as descriptor:
         slots = read_slots(files, descriptor, MARKS_MAGIC, str(marks_path))
-    finally:
-        files.close(descriptor)
     return decode_marks(newest_slot(slots, str(marks_path)).value, marks_path)
 
 
@@ -143,17 +140,11 @@ def _snapshot_files(path: Path, files: Files) -> list[Path]:
 
 
 def _snapshot_in(file: Path, files: Files) -> tuple[SnapshotMeta, Iterator[bytes]]:
-    descriptor = files.open(file, write=False)
-    try:
+    with open_file(files, file, write=False) as descriptor:
         meta = read_own_meta(lambda at, count: files.pread(descriptor, count, at), files.size(descriptor), file, files)
-    finally:
-        files.close(descriptor)
     return meta, _chunks(file, files)
 
 
 def _chunks(file: Path, files: Files) -> Iterator[bytes]:
-    descriptor = files.open(file, write=False)
-    try:
+    with open_file(files, file, write=False) as descriptor:
         yield from read_chunks(lambda at, count: files.pread(descriptor, count, at), files.size(descriptor), str(file))
-    finally:
-        files.close(descriptor)

@@ -27,7 +27,7 @@ import msgspec
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors, open_file
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_format import (
@@ -97,10 +97,8 @@ def _writing(method: Callable[Concatenate[SnapshotFiles, _P], _R]) -> Callable[C
 
     @wraps(method)
     def guarded(self: SnapshotFiles, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        try:
+        with disk_errors(f"snapshot {method.__name__}", self.directory):
             return method(self, *args, **kwargs)
-        except OSError as error:
-            raise storage_failed(error, f"snapshot {method.__name__}", self.directory) from error
 
     return guarded
 
@@ -160,10 +158,8 @@ class SnapshotFiles:
         self._readers: set[tuple[str, int]] = set()
         self._receiving: _Receiving | None = None
         self.rejection: Rejection | None = None
-        try:
+        with disk_errors("opening the snapshots", self.directory):
             self._start()
-        except OSError as error:
-            raise storage_failed(error, "opening the snapshots", self.directory) from error
 
     def newest(self) -> SnapshotMeta | None:
         with self._lock:
@@ -528,12 +524,9 @@ def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:
         if not name.endswith(SNAPSHOT_SUFFIX):
             continue
         path = directory / name
-        descriptor = files.open(path, write=False)
-        try:
+        with open_file(files, path, write=False) as descriptor:
             read_at = partial(_read_at, files, descriptor, path)
             metas.append(read_own_meta(read_at, files.size(descriptor), path, files))
-        finally:
-            files.close(descriptor)
     return metas
 
 

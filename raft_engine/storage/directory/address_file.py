@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.unreadable import UNREADABLE
@@ -31,10 +31,8 @@ def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
         StorageFailed: The disk failed.
     """
     path = directory / NAME
-    try:
+    with disk_errors("reading the addresses of moved members", path):
         data = files.read_whole(path) if files.exists(path) else b"{}"
-    except OSError as error:
-        raise storage_failed(error, "reading the addresses of moved members", path) from error
     try:
         return msgspec.json.decode(data, type=dict[NodeId, NodeAddress])
     except UNREADABLE as error:
@@ -49,11 +47,9 @@ def write_moved(directory: Path, moved: Mapping[NodeId, NodeAddress], files: Fil
         StorageFailed: The disk failed.
     """
     path = directory / NAME
-    try:
+    with disk_errors("writing the addresses of moved members", path):
         if moved:
             files.replace(path, msgspec.json.encode(dict(moved)))
         elif files.exists(path):
             files.unlink(path)
             files.fsync_dir(directory)
-    except OSError as error:
-        raise storage_failed(error, "writing the addresses of moved members", path) from error

@@ -29,7 +29,7 @@ from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
 from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, restore, wipe
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.generations import claim_log
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.hard_state import HardStateFile, read_hard_state
@@ -123,20 +123,17 @@ class DataDir:
         self._is_appending_first = False
         self._log: SegmentLog | None = None
         self._snapshots: SnapshotFiles | None = None
-        try:
-            with ExitStack() as undo:
-                prepare_directory(path, self._files)
-                self._lock = DirectoryLock(path, self._files)
-                undo.callback(self._lock.release)
-                self._files.reserve_descriptors()
-                finish_replacement(path, self._files)
-                self._check_before_identity()
-                self._identity = open_or_create(path, cluster, node_id, self._files, starts=starts)
-                if open_stores:
-                    self.open_stores()
-                undo.pop_all()
-        except OSError as error:
-            raise storage_failed(error, "opening the data directory", path) from error
+        with disk_errors("opening the data directory", path), ExitStack() as undo:
+            prepare_directory(path, self._files)
+            self._lock = DirectoryLock(path, self._files)
+            undo.callback(self._lock.release)
+            self._files.reserve_descriptors()
+            finish_replacement(path, self._files)
+            self._check_before_identity()
+            self._identity = open_or_create(path, cluster, node_id, self._files, starts=starts)
+            if open_stores:
+                self.open_stores()
+            undo.pop_all()
 
     @property
     def identity(self) -> Identity:
@@ -237,14 +234,11 @@ class DataDir:
             StorageFailed: The disk failed.
             Exception: Whatever `replace` raises.
         """
-        with self._identity_lock:
+        with self._identity_lock, disk_errors("replacing the data directory", self.path):
             try:
-                try:
-                    replace()
-                finally:
-                    self._identity = open_or_create(self.path, self._identity.cluster, self._identity.node_id, self._files)
-            except OSError as error:
-                raise storage_failed(error, "replacing the data directory", self.path) from error
+                replace()
+            finally:
+                self._identity = open_or_create(self.path, self._identity.cluster, self._identity.node_id, self._files)
 
     def mark_log_created(self) -> None:
         """Store durably that entries may be acknowledged from now on."""
@@ -371,10 +365,8 @@ class DataDir:
             NewerFormat: A later version wrote the data.
             StorageFailed: The disk failed.
         """
-        try:
+        with disk_errors("reading the hard state", self.path):
             return read_hard_state(self.path, self._files)[0]
-        except OSError as error:
-            raise storage_failed(error, "reading the hard state", self.path) from error
 
     def check_in_place(self) -> None:
         """Check that the path still leads to the opened directory: open files remain writable after
@@ -383,10 +375,8 @@ class DataDir:
         Raises:
             StorageFailed: The disk failed.
         """
-        try:
+        with disk_errors("looking for the data directory", self.path):
             self._lock.check_in_place()
-        except OSError as error:
-            raise storage_failed(error, "looking for the data directory", self.path) from error
 
     def free_bytes(self) -> int:
         """Return how much an ordinary user can still write on this disk; 0 if the disk does not
@@ -410,10 +400,8 @@ class DataDir:
             log_created=identity.log_created or self._identity.log_created,
             boot_count=max(identity.boot_count, self._identity.boot_count),
         )
-        try:
+        with disk_errors("saving the identity", self.path):
             save_identity(self.path, kept, self._files)
-        except OSError as error:
-            raise storage_failed(error, "saving the identity", self.path) from error
         self._identity = kept
 
     def _note_first_segment(self) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.unreadable import UNREADABLE
@@ -39,12 +39,9 @@ def save_contact(directory: Path, contact: Contact, files: Files) -> None:
     """
     path = directory / FILE_NAME
     building = path.with_name(f"{FILE_NAME}.tmp")
-    descriptor = files.open(building, create=True)
-    try:
+    with open_file(files, building, create=True) as descriptor:
         files.cut(descriptor, 0)
         files.pwrite(descriptor, msgspec.json.encode(contact), 0)
-    finally:
-        files.close(descriptor)
     files.rename(building, path)
 
 

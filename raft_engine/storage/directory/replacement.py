@@ -21,7 +21,7 @@ from raft_engine.errors import Damaged, StorageError, WouldLose
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.wipe_plans import PARTS as RETIRED_PARTS
 from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, is_name, new_name
-from raft_engine.storage.files import Files, storage_failed, sync_directories
+from raft_engine.storage.files import Files, disk_errors, sync_directories
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity
@@ -121,7 +121,7 @@ def finish_replacement(path: Path, files: Files) -> None:
         Damaged: The plan is unreadable, or other files are in the way.
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("finishing an interrupted replacement", path):
         if files.exists(path / REPLACEMENT_NAME):
             files.fsync_dir(path)  # a killed process may have left the plan unsynced
             _finish(path, _load(path / REPLACEMENT_NAME, files), files)
@@ -129,8 +129,6 @@ def finish_replacement(path: Path, files: Files) -> None:
             if files.exists(path / name):
                 remove_tree(path / name, files)
                 files.fsync_dir(path)
-    except OSError as error:
-        raise storage_failed(error, "finishing an interrupted replacement", path) from error
 
 
 def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
@@ -142,14 +140,12 @@ def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
         StorageError: The data directory cannot be used.
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("bringing retired data back", path):
         _check_may_come_back(path, name, files)
         has_log = files.exists(path / name / LOG_DIRECTORY / MARKS_NAME)
         last = last_readable(path / name, files) if has_log else BEFORE_LOG
         aside = replace_data(path, name, last, "the previous data was restored", files)
         identity = load_identity(path, files)
-    except OSError as error:
-        raise storage_failed(error, "bringing retired data back", path) from error
     assert identity is not None, "a node's data has its identity"
     return aside, identity
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from raft_engine.errors import StorageError
 from raft_engine.storage.directory.replacement import INCOMING_NAME, is_replaced, remove_tree, why_replaced
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN, age_of, read_note
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.identity import load_identity
 from raft_engine.storage.log_reading import last_log_id
@@ -43,7 +43,7 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
     Raises:
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("listing retired data", path):
         names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
         found: list[Retired] = []
         held: LogId | None = None  # up to which the cluster of the directories so far is continued; None: it is this one
@@ -67,8 +67,6 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
                     found = [_kept_if_replaced(path, one, files) for one in found]
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
             found.append(Retired(directory.name, size_bytes, reason, kept))
-    except OSError as error:
-        raise storage_failed(error, "listing retired data", path) from error
     return found[::-1]
 
 
@@ -95,7 +93,7 @@ def remove_retired(path: Path, name: str, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     doomed = path / INCOMING_NAME
-    try:
+    with disk_errors("removing retired data", path):
         remove_tree(doomed, files)
         files.rename(path / name, doomed)
         files.fsync_dir(path)
@@ -105,5 +103,3 @@ def remove_retired(path: Path, name: str, files: Files) -> None:
             elif file.is_file() and file.stat().st_size > STEP_BYTES:
                 free(files, unname(files, file))
         remove_tree(doomed, files)
-    except OSError as error:
-        raise storage_failed(error, "removing retired data", path) from error

@@ -33,7 +33,7 @@ from raft_engine.storage.directory.wipe_plans import (
     new_name,
     notes_in,
 )
-from raft_engine.storage.files import Files, storage_failed, sync_directories
+from raft_engine.storage.files import Files, disk_errors, sync_directories
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
@@ -90,7 +90,7 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     Raises:
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("wiping", path):
         begun = _interrupted_wipe(path, files)
         if begun is None:
             finish_interrupted(path, files)
@@ -102,8 +102,6 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         plan = msgspec.structs.replace(plan, recovery=Recovery(until, reason[:REASON_CHARACTERS_MAX]))
         files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
         _finish_wipe(path, plan, files)
-    except OSError as error:
-        raise storage_failed(error, "wiping", path) from error
     return plan.retired
 
 
@@ -117,7 +115,7 @@ def restore(path: Path, name: str, files: Files) -> str:
             acknowledged.
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("restoring retired data", path):
         begun = load_plan(path / RESTORE_NAME, Restore, files)
         finish_interrupted(path, files)
         if begun is not None and begun.retired == name:
@@ -128,8 +126,6 @@ def restore(path: Path, name: str, files: Files) -> str:
         plan = Restore(name, new_name(path, files), parts, note.before, new_generation(files), note.retired_before)
         files.replace(path / RESTORE_NAME, msgspec.json.encode(plan))
         _finish_restore(path, plan, files)
-    except OSError as error:
-        raise storage_failed(error, "restoring retired data", path) from error
     return plan.aside
 
 
@@ -140,7 +136,7 @@ def finish_interrupted(path: Path, files: Files) -> None:
         Damaged: The plan is unreadable.
         StorageFailed: The disk failed.
     """
-    try:
+    with disk_errors("finishing an interrupted wipe", path):
         wipe_plan = _interrupted_wipe(path, files)
         if wipe_plan is not None:
             _finish_wipe(path, wipe_plan, files)
@@ -151,8 +147,6 @@ def finish_interrupted(path: Path, files: Files) -> None:
                 files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
             _finish_restore(path, restore_plan, files)
         _name_older_wipes(path, files)
-    except OSError as error:
-        raise storage_failed(error, "finishing an interrupted wipe", path) from error
 
 
 # --- the steps of a wipe --------------------------------------------------------------------------

@@ -34,7 +34,7 @@ from raft_engine.storage.directory.replacement import (
 )
 from raft_engine.storage.directory.state_note import read_note as read_state_note
 from raft_engine.storage.directory.wipe_plans import PARTS, PLAN_NAMES, holds_retired_data, read_note
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.generations import GENERATION_NAME, check_generation
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.hard_state import read_hard_state
@@ -485,8 +485,7 @@ class _Inspection:
         self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.LOG)
 
     def _snapshot(self, path: Path) -> Report:
-        descriptor = self._files.open(path, write=False)
-        try:
+        with open_file(self._files, path, write=False) as descriptor:
             size = self._files.size(descriptor)
 
             def read_at(offset: int, count: int) -> bytes:
@@ -504,8 +503,6 @@ class _Inspection:
             except StorageError as error:
                 self._problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
                 whole = False
-        finally:
-            self._files.close(descriptor)
         return {
             "snapshot_id": meta.snapshot_id,
             "last_log_id": log_id_report(meta.last_log_id),

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.interface import LogRun
 from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
@@ -100,11 +100,8 @@ def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    descriptor = files.open(path, write=False)
-    try:
+    with open_file(files, path, write=False) as descriptor:
         return decode_segment_header(files.pread(descriptor, SEGMENT_HEADER_BYTES, 0), str(path)), files.size(descriptor)
-    finally:
-        files.close(descriptor)
 
 
 def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:

@@ -25,7 +25,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.interface import LogRun
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, Scan, SegmentHeader
 from raft_engine.types.entry import HEADER_BYTES
@@ -113,12 +113,9 @@ def write_index(files: Files, segment: Path, index: SegmentIndex, offsets: array
     path = index_path(segment)
     data = encode_index(index, offsets)
     try:
-        descriptor = files.open(path, create=True)
-        try:
+        with open_file(files, path, create=True) as descriptor:
             files.cut(descriptor, 0)
             files.pwrite(descriptor, data, 0)
-        finally:
-            files.close(descriptor)
     except OSError as error:
         _logger.warning("no index for %s, the next start reads the segment instead: %s", segment, error)
 
@@ -166,11 +163,8 @@ def _read(files: Files, segment: Path, offset: int, count: int) -> bytes:
     unreadable.
     """
     try:
-        descriptor = files.open(index_path(segment), write=False)
-        try:
+        with open_file(files, index_path(segment), write=False) as descriptor:
             return files.pread(descriptor, count, offset)
-        finally:
-            files.close(descriptor)
     except FileNotFoundError:
         return b""
     except OSError as error:

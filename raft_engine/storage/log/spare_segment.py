@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.pacer import Pacer
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
 
 NAME: Final = "spare"
@@ -114,13 +114,10 @@ class SpareSegment:
             return  # `take` tries again, and an error there stops the node
 
     def _make(self) -> None:
-        descriptor = self._files.open(self._building, create=True)
-        try:
+        with open_file(self._files, self._building, create=True) as descriptor:
             pacer = Pacer(self._hurry)
             for since in range(0, self._size, PIECE_BYTES):
                 self._files.zero(descriptor, since, min(since + PIECE_BYTES, self._size))
                 self._files.fsync(descriptor)
                 pacer.pause()
-        finally:
-            self._files.close(descriptor)
         self._files.rename(self._building, self._path)

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.log.checks import Marks, load_segment
 from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
 
@@ -89,11 +89,8 @@ def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
     Raises:
         OSError: A system call failed.
     """
-    descriptor = files.open(segment, write=False)
-    try:
+    with open_file(files, segment, write=False) as descriptor:
         return content_crc(files, descriptor, index.end) == index.content_crc
-    finally:
-        files.close(descriptor)
 
 
 def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
