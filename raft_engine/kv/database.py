@@ -164,7 +164,10 @@ class Database:
             writer.pragma("wal_autocheckpoint", 0)
             writer.pragma("journal_size_limit", 0)
             _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get
-            self.wal = on_failure.enter_context(closing(WriteAheadLog(path, writer.pragma("page_size"), self._files)))
+            self._page_bytes: int = writer.pragma("page_size")
+            self._checkpointed_bytes = 0
+            """The size of the file after the last checkpoint, rounded up to whole pages."""
+            self.wal = on_failure.enter_context(closing(WriteAheadLog(path, self._page_bytes, self._files)))
             if self.wal.has_commit_after(max(0, frames)):
                 self._check_recovered()
             self.shrink()
@@ -221,6 +224,7 @@ class Database:
             self._writer.execute("BEGIN IMMEDIATE")
             meta = self._write(changes, remembered, applied, window)
             self.wal.verify(self.wal.held)  # the statements have read held frames without a check
+            self.check_last_page()
             self._writer.execute("COMMIT")
             self.meta = meta
             # An empty log cannot be altered, or replayed by a program without the checksum VFS. The
@@ -267,6 +271,7 @@ class Database:
             self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
+        self._checkpointed_bytes = (size := self.file_size()) + -size % self._page_bytes
         is_complete = bool(frames == moved >= 0)
         if is_complete:
             self.wal.release()
@@ -302,6 +307,20 @@ class Database:
                         f"{path.name} was deleted or replaced while the node ran", path=str(path), hint=REBUILD_HINT
                     )
 
+    def check_last_page(self) -> None:
+        """Check that the file was not cut within a page. Call this after a read whose result has no CRC.
+
+        SQLite fills the rest of such a page with zeros, and the checksum VFS does not verify a short
+        read. In the index, those zeros would hide keys.
+
+        Raises:
+            Damaged: The file was cut.
+            OSError: Its size cannot be read.
+        """
+        size = self._files.size(self._descriptor)  # `file_size` would wait for the read of a transfer
+        if size % self._page_bytes and size < self._checkpointed_bytes:
+            raise Damaged("the database file is cut short", path=str(self.path), offset=size, hint=REBUILD_HINT)
+
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
@@ -316,9 +335,11 @@ class Database:
         try:
             with reader.lock:
                 row = reader.connection().execute(_SELECT_ITEM, (key,)).get
-                if row is None and len(key) >= _LONG_KEY_BYTES:
-                    self._check_neighbours(key)
-        except ERRORS as error:
+                if row is None:
+                    self.check_last_page()
+                    if len(key) >= _LONG_KEY_BYTES:
+                        self._check_neighbours(key)
+        except (*ERRORS, OSError) as error:
             raise_translated(error, f"reading key {key!r}", self.path)
         if row is None:
             return None
@@ -364,7 +385,8 @@ class Database:
         try:
             with self._reader.lock:
                 row = self._reader.connection().execute(f"{_SELECT_REMEMBERED} WHERE key = ?", (key,)).get
-        except ERRORS as error:
+                self.check_last_page()
+        except (*ERRORS, OSError) as error:
             raise_translated(error, "reading the state machine", self.path)
         return None if row is None else checked_remembered(row, self.path)
 
@@ -414,6 +436,7 @@ class Reader:
             connection.execute("BEGIN")
             try:
                 yield connection
+                self._database.check_last_page()
             finally:
                 if connection.in_transaction:
                     connection.execute("COMMIT")

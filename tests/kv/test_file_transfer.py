@@ -140,7 +140,7 @@ def test_a_held_file_keeps_its_state_while_the_store_goes_on(stores, tmp_path, b
     assert check_database(saved(held, size, tmp_path / "sent"), last, print) == expected
     assert log.store.digest_at(last.index).value.result() == expected
     held.close()
-    with pytest.raises(StorageError, match="not held"):
+    with pytest.raises(StorageError, match="was cancelled"):
         held.read(0, 1)
     until(lambda: log.store.view_count == 0)
     assert not list((tmp_path / "sm").glob("*.tmp"))
@@ -175,7 +175,7 @@ def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkey
         if is_sent:
             assert len(held.read(0, size)) == size
         else:
-            with pytest.raises(StorageError, match="not held"):
+            with pytest.raises(StorageError, match="was cancelled"):
                 held.read(0, size)
 
 

@@ -85,6 +85,26 @@ def test_every_flipped_bit_of_the_file_is_found_and_none_gives_a_wrong_answer(tm
     assert [each for each in flips_of_the_file(tmp_path) if each != ([], True)] == []
 
 
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_file_that_is_cut_within_a_page_gives_no_wrong_answer_and_is_not_written(tmp_path, is_running):
+    """SQLite pads a short read with zeros, and the checksum VFS does not verify it."""
+    path = tmp_path / "sm" / "state-1.db"
+    with closing(DiskStore(path.parent)) as store:
+        fill(Log(store))
+        expected = {key: store.get(key) for key in KEYS}
+    whole = path.read_bytes()
+    for page in range(1, len(whole) // PAGE_BYTES):
+        shutil.rmtree(path.parent)
+        path.parent.mkdir()
+        size = page * PAGE_BYTES + 1500
+        path.write_bytes(whole if is_running else whole[:size])
+        with suppress(Damaged), closing(DiskStore(path.parent)) as damaged:
+            os.truncate(path, size)
+            assert wrong_answers(damaged, expected) == []
+            with pytest.raises(Damaged):
+                damaged._now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, (0, 1))
+
+
 def test_without_checksums_a_flipped_bit_hides_a_key(tmp_path):
     with without_checksums():
         assert any(wrong for wrong, _ in flips_of_the_file(tmp_path))
