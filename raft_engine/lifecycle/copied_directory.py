@@ -170,6 +170,7 @@ class CopiedDirectory:
         """Ask the other voters. If their answers suffice, ask again and claim the node's place:
         from then on they refuse the directory that was copied.
         """
+        verdict = Verdict()
         for claims in (None, self._data_dir.identity.boots[0]):
             seen = raft.metrics()
             known, answers = self.known(seen), await self._answers(seen, claims)

@@ -84,7 +84,7 @@ def test_a_foreign_directory_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: directory.stat().st_uid + 1)
     with pytest.raises(WrongDirectory, match="belongs to user") as caught:
         prepare_directory(directory, FILES)
-    assert "name a directory inside it" in caught.value.hint
+    assert "a new directory inside it" in caught.value.hint
 
 
 def test_a_file_is_not_a_data_directory(tmp_path):

@@ -14,7 +14,7 @@ ROUNDS_MAX = 6
 """Of asking `doctor` and following a fix."""
 WAITS_MAX = 60
 """Of findings and refusals that pass by themselves, as after an election."""
-_PASSING = re.compile(r"one-leader|config-settled|no-lock|last contact|no leader|is not up|does not answer")
+_PASSING = re.compile(r"one-leader|config-settled|no-lock|last contact|no leader|is not up|does not answer|unreachable")
 _ALTERNATIVE = re.compile(r"[;\n] *(?:or|if|otherwise|without)\b")
 _STEP = re.compile(
     r"(?P<inspect>raft-engine inspect)"
