@@ -120,7 +120,7 @@ class RollingRestart(Runbook):
             driver=driver,
             stops=True,
             precheck=partial(self._wait_until_safe_to_stop, node=node),
-            try_tools=lambda run: self._driver(run, node).check(),
+            try_tools=partial(self._try_tools, node=node),
             rules=lambda _run, observed: [self.state.quorum_stays(observed, node)],
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),
@@ -158,6 +158,10 @@ class RollingRestart(Runbook):
     def _driver(self, run: Run, node: int) -> Driver:
         name = self.params.drivers.get(node, "http")
         return driver_of(run, node, name, self.state.cluster, self.params.timeout_s)
+
+    def _try_tools(self, run: Run, *, node: int) -> None:
+        """Check the driver of a node. The restart of etcd overrides this, as it has other drivers."""
+        self._driver(run, node).check()
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         """Wait until the cluster is healthy, as the last node has only just returned."""
