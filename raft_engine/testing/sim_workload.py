@@ -70,7 +70,7 @@ class WorkloadUsers:
         self._leader = NodeId(1)
 
     def write(self, node: SimNode | None = None) -> None:
-        node = node or self._whom(self._writing)
+        node = node or self._simulation.choose_node(self._leader, self._writing)
         number, floor = len(self._data), self._floor
         self._data.append(self._workload.command(number, self._writing))
         if node.engine is None:
@@ -90,7 +90,7 @@ class WorkloadUsers:
         node.feed(ClientWritesRequested([ClientWrite(node.tickets.open_write(answered), self._data[number])]))
 
     def read(self, node: SimNode | None = None) -> None:
-        node = node or self._whom(self._reading)
+        node = node or self._simulation.choose_node(self._leader, self._reading)
         is_lease, floor, asked_at = self._reading.random() < 0.5, self._floor, self._simulation.now
 
         def answered(outcome: Outcome) -> None:
@@ -108,9 +108,3 @@ class WorkloadUsers:
             entry = committed[log_id.index - 1]
             is_there = entry.term == log_id.term and entry.data == self._data[number]
             assert is_there, f"no lost write: write {number} was acknowledged at {log_id}, but the log has {entry} there"
-
-    def _whom(self, chance: random.Random) -> SimNode:
-        """Choose the last known leader or a random node."""
-        nodes = self._simulation.nodes
-        anybody = NodeId(chance.randint(1, len(nodes)))
-        return nodes[self._leader if chance.random() < 0.5 else anybody]

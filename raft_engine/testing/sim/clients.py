@@ -11,7 +11,6 @@ Source: Jepsen (histories); dissertation 6.3 (idempotency) and 6.4 (reads).
 
 from __future__ import annotations
 
-import random
 from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
@@ -112,7 +111,7 @@ class Clients:
     def write(self, node: SimNode | None = None) -> None:
         chance = self._writing
         key, client, roll = chance.choice(KEYS), chance.randrange(CLIENTS), chance.random()
-        node = node or self._whom(chance)
+        node = node or self._simulation.choose_node(self._leader, chance)
         self._numbers += 1
         number = self._numbers
         value, identity = f"v{number}", f"w{number}".encode() if chance.random() < 0.5 else None
@@ -149,7 +148,7 @@ class Clients:
                     self._leader = outcome.leader
             elif tried + 1 < _TRIES_MAX:
                 chance = self._retrying
-                again = self._whom(chance)
+                again = self._simulation.choose_node(self._leader, chance)
                 self._simulation.at(chance.random() * 300.0, lambda: self._submit(operation, number, data, again, tried + 1))
 
         ticket = node.tickets.open_write(answered)
@@ -181,7 +180,7 @@ class Clients:
     def read(self, node: SimNode | None = None) -> None:
         chance = self._reading
         key, client, roll = chance.choice(KEYS), chance.randrange(CLIENTS), chance.random()
-        node = node or self._whom(chance)
+        node = node or self._simulation.choose_node(self._leader, chance)
         if node.engine is None:
             return
         mode = "lease" if roll < 0.45 else "index" if roll < 0.9 else "stale"
@@ -281,12 +280,6 @@ class Clients:
                 floor, last = item.index, item
 
     # -- in parts ----------------------------------------------------------------------------------
-
-    def _whom(self, chance: random.Random) -> SimNode:
-        """Choose the last known leader or a random node."""
-        nodes = self._simulation.nodes
-        anybody = NodeId(chance.randint(1, len(nodes)))
-        return nodes[self._leader if chance.random() < 0.5 else anybody]
 
     def _forget(self, operation: ClientOperation) -> None:
         history = self.history

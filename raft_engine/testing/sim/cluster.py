@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+import random
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Container
@@ -101,6 +102,11 @@ class SimCluster(ABC):
         """Return the leader of the highest term."""
         leading = [node for node in self.nodes.values() if node.engine is not None and node.engine.is_leader]
         return max(leading, key=lambda node: node.engine.term if node.engine else 0) if leading else None
+
+    def choose_node(self, last_leader: NodeId, chance: random.Random) -> SimNode:
+        """Return the node that a client asks: the last leader that it knows, or a random node."""
+        anybody = NodeId(chance.randint(1, len(self.nodes)))
+        return self.nodes[last_leader if chance.random() < 0.5 else anybody]
 
     def boot(self, node: SimNode) -> None:
         """Start a process on the node's disk."""
