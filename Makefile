@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix docs pictures pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -17,6 +17,7 @@ BIN := $(VENV)/bin
 MADE := $(VENV)/made-$(firstword $(shell echo '$(CURDIR) $(PYTHON)' | cksum))
 PROGRAMS := $(VENV)/programs-installed
 TOOLS := $(VENV)/tools-installed
+SITE_TOOLS := $(VENV)/site-tools-installed
 PYTHONS := $(or $(PYTHON),python3 python3.15 python3.14 python3.13 python3.12 python3.11)
 INSTALL = $(BIN)/python -m pip install --quiet --no-input --disable-pip-version-check
 HOURS ?= 1
@@ -71,6 +72,10 @@ $(TOOLS): $(MADE) pyproject.toml constraints.txt
 	$(INSTALL) --constraint constraints.txt --editable . --group dev --group release
 	@touch $(PROGRAMS) $@
 
+$(SITE_TOOLS): $(TOOLS)
+	$(INSTALL) --constraint constraints.txt --group docs
+	@touch $@
+
 demo: $(PROGRAMS) ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
 	@$(BIN)/python scripts/demo.py
 
@@ -104,21 +109,31 @@ acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off
 	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder tests/acceptance
 	@rm -rf $(SANDBOX)
 
-verify: $(TOOLS) ## Style, types, layers, generated files; changes no file
+verify: $(SITE_TOOLS) ## Style, types, layers, generated files, and a strict build of the site into build/site; changes no source
 	$(BIN)/ruff check --quiet
 	$(BIN)/ruff format --check --quiet
 	$(BIN)/mypy --no-error-summary -p raft_engine -p raftctl
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m scripts.generate --check
+	$(BIN)/python scripts/site_sources.py
+	$(BIN)/zensical build --clean --strict
 
 fix: $(TOOLS) ## Format, fix what ruff can fix, write the generated files again
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python -m scripts.generate
 
+docs: $(SITE_TOOLS) ## Serve the manual, with navigation and search, at http://127.0.0.1:8000/
+	@$(BIN)/python scripts/site_sources.py
+	@$(BIN)/zensical serve
+
+pictures: $(TOOLS) ## Take the pictures of docs/images again, from a local cluster and the benchmarks' results; needs Chromium
+	@$(BIN)/python -m scripts.pictures
+	@$(BIN)/python -m scripts.generate
+
 pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UPGRADE=1 takes the newest versions
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make pins" \
-		$(if $(UPGRADE),--upgrade) --group dev --group release --output-file constraints.txt pyproject.toml
+		$(if $(UPGRADE),--upgrade) --group dev --group docs --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
@@ -194,5 +209,5 @@ release: $(TOOLS) ## The sdist and a manylinux wheel for each Python on PATH or 
 	@$(BIN)/python scripts/release.py $(WHEELS_FOR)
 
 clean: ## Remove .venv and everything that was made here
-	rm -rf .venv .demo .bench .compiled .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info
+	rm -rf .venv .demo .bench .compiled .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info
 	find raft_engine raftctl tests scripts examples -name __pycache__ -type d -prune -exec rm -rf {} +

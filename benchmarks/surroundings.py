@@ -11,6 +11,7 @@ import platform
 import signal
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -51,10 +52,11 @@ def at_least_one(text: str) -> int:
 
 
 def about() -> dict[str, object]:
-    """Return date, commit and machine."""
+    """Return date, commit, version and machine."""
     return {
         "date": dt.datetime.now(dt.UTC).isoformat(timespec="seconds"),
         "commit": _commit(),
+        "version": tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"],
         "machine": f"{os.cpu_count()} processors of {_processor()}, {_memory_gib()} GiB, {_python()}",
     }
 

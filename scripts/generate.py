@@ -13,13 +13,13 @@ from pathlib import Path
 from raftctl.commands.completion_scripts import FILES, script
 from scripts import (
     generate_alarms_and_rules,
-    generate_api_reference,
     generate_configuration,
     generate_console,
     generate_http_api,
     generate_limits,
     generate_man_pages,
     generate_metrics,
+    generate_performance,
     generate_programs,
 )
 
@@ -28,9 +28,9 @@ def generated() -> dict[Path, str]:
     """Return the text of every generated file, by its path below the top of the clone."""
     return {
         **{Path("completions") / name: script(shell) for shell, name in FILES.items()},
-        generate_api_reference.PAGE: generate_api_reference.page(),
         generate_limits.PAGE: generate_limits.page(),
         **generate_alarms_and_rules.pages(),
+        **generate_performance.pages(),
         **generate_programs.pages(),
         generate_configuration.PAGE: generate_configuration.page(),
         generate_console.PAGE: generate_console.page(),

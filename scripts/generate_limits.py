@@ -10,7 +10,7 @@ from raft_engine.kv import commands, store
 from raft_engine.management import admission, authentication, events, request_response
 from raft_engine.management.http import connection, parser
 from raft_engine.management.routes import kv, kv_replies
-from raft_engine.recipes import endpoints, state
+from raft_engine.recipes import batches, endpoints, state
 from raft_engine.runtime import waiting_writes
 from raft_engine.transport import listener
 from raft_engine.types import entry, reply
@@ -115,6 +115,11 @@ LIMITS: Final = {
             "requests that one event loop sends at a time through `connect`",
             str(endpoints.CALLS_MAX),
             "Further calls wait in a queue. Renewals of locks and claims do not wait in that queue.",
+        ),
+        (
+            "calls that share one request",
+            f"{reply.BATCH_CALLS_MAX}, of at most {size(endpoints.BATCHED_BYTES_MAX)} each",
+            f"A larger call is sent alone. A call waits at most {batches.QUEUE_S * 1000:g} ms for a shared request.",
         ),
         (
             "sessions of connected processes",

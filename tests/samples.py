@@ -139,7 +139,8 @@ class Comparison:
     """Holds the samples of one section that have not been compared yet."""
 
     def __init__(self, page: str, heading: str) -> None:
-        self.left = samples(sections(page)[heading])
+        self.text = sections(page)[heading]
+        self.left = samples(self.text)
         self._page = page
 
     def compare(self, command: str, *streams: str, screen: str | None = None) -> None:

@@ -1,6 +1,4 @@
-"""Does the documentation speak of what is there? Links, commands, options, the node file and the
-embedding example.
-"""
+"""The commands, options, modules and examples that the pages show exist. The build of the site checks the links."""
 
 from __future__ import annotations
 
@@ -40,12 +38,10 @@ def typed() -> list[tuple[str, str]]:
     return sorted(set(found))
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_every_link_leads_to_a_file_and_to_a_heading_in_it(page: Path):
-    targets = [target.partition("#") for target in re.findall(r"\]\(([^)\s]+)", page.read_text("utf-8"))]
-    places = [(page.parent / name if name else page, anchor) for name, _, anchor in targets if "://" not in name]
-    assert [] == [str(path) for path, _ in places if not path.exists()]
-    assert [] == [f"{path}#{anchor}" for path, anchor in places if anchor and anchor not in anchors(path)]
+def test_every_page_is_in_the_navigation():
+    settings = (ROOT / "zensical.toml").read_text("utf-8")
+    pages = [str(page.relative_to(ROOT)) for page in PAGES if page.parent.name != "decisions"]
+    assert [page for page in pages if f'"{page}"' not in settings] == [], "add it to nav in zensical.toml"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -58,14 +54,6 @@ def test_named_modules_exist(page: Path):
         "raft_engine.node",
     }:  # loggers
         pkgutil.resolve_name(name)
-
-
-def anchors(page: Path) -> set[str]:
-    """Return what GitHub calls the headings of a page."""
-    headings = re.findall(r"^#+ (.*)$", page.read_text("utf-8"), re.MULTILINE)
-    shown = [re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", heading) for heading in headings]
-    names = [re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in shown]
-    return {f"{name}-{number}" if number else name for name in set(names) for number in range(names.count(name))}
 
 
 def test_every_raftctl_command_that_is_shown_can_be_typed():

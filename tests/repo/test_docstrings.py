@@ -5,11 +5,17 @@ import re
 
 import pytest
 
-from scripts.generate_api_reference import ROOT, Item, faults, interface
+from tests.repo.public_interface import DIRECTIVES, Item, exported, faults, interface
+from tests.repo.tree import ROOT
+
+
+@pytest.mark.parametrize("module", ["raft_engine", "raft_engine.sync"])
+def test_every_exported_name_is_in_the_reference(module):
+    assert [name for name in exported(module) if f"{module}.{name}" not in DIRECTIVES] == [], "add it to docs/api*.md"
 
 
 def test_public_docstrings():
-    items = [item for _, items in interface() for item in items]
+    items = list(interface())
     named = [(item.name, item) for item in items]
     named += [(f"{item.name}.{member.name}", member) for item in items for member in item.members]
     assert "Raft.client_write" in dict(named)

@@ -14,13 +14,9 @@ from tests.samples import DOCS, comparing, not_printed, rewritten, sections
 
 ROOT = DOCS.parent
 NOT_YET = {
-    "quickstart.md",
-    "scripting.md",
-    "../README.md",
     "backup.md",
     "cluster.md",
     "disaster.md",
-    "http-api.md",
     "members.md",
     "observing.md",
     "rejoin.md",
