@@ -169,9 +169,9 @@ def _plot(rates: Run, operations: Run) -> str:
     groups = [(f"Writes and reads, with {rates.version}", {_RATES[name]: rates.rows[name] for name in _RATES})]
     for title, size in (("A million small keys", _KEYS), ("1 GiB of large values", _BYTES)):
         rows = {name.removeprefix(size): row for name, row in operations.rows.items() if name.startswith(size)}
-        chosen = {name: row for name, row in rows.items() if not re.search("percentile|terms|compared|memory", name)}
+        chosen = {name: row for name, row in rows.items() if not re.search("percentile|terms|compared|memory|digest", name)}
         groups.append((f"{title}, with {operations.version}", chosen))
-    middle, per_doubling, step = 440, 80, 20
+    middle, per_doubling, step = 460, 90, 20
     parts, y = [], 60
     for title, rows in groups:
         y += step + 10

@@ -74,7 +74,7 @@ def pages() -> dict[Path, str]:
 
 
 def _sentence(text: str) -> str:
-    return (text if text.startswith("raft") else text[0].upper() + text[1:]).removesuffix(".") + "."
+    return (text if text.startswith(("raft", "json")) else text[0].upper() + text[1:]).removesuffix(".") + "."
 
 
 def _engine() -> str:

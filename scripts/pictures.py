@@ -63,7 +63,9 @@ def on_a_terminal(line: str) -> str:
 def draw_terminal(line: str) -> None:
     console = Console(record=True, width=COLUMNS, file=io.StringIO())
     console.print(Text(f"$ raftctl {line}", style="bold"))
-    console.print(Text.from_ansi(on_a_terminal(line).rstrip()))
+    for shown in Text.from_ansi(on_a_terminal(line)).split():
+        if shown.plain.strip():  # an erased progress bar leaves an empty line
+            console.print(shown)
     picture = console.export_svg(title="raftctl", theme=MONOKAI, unique_id="terminal")
     without_web_fonts = re.sub(r"\s*@font-face {.*?}", "", picture, flags=re.DOTALL)
     (IMAGES / "rejoin.svg").write_text(without_web_fonts, "utf-8")
