@@ -111,7 +111,7 @@ class Backup:
         if begin < end:
             piece = self._snapshot.read(begin - len(self._header), end - begin)
             if len(piece) != end - begin:
-                raise StorageError("the snapshot of the backup became shorter", path="the snapshot")
+                raise StorageError("the snapshot file was truncated while the backup was reading it", path="the snapshot")
             pieces.append(piece)
         if offset + count > self._end_at:
             pieces.append(self._end[max(0, offset - self._end_at) : offset + count - self._end_at])

@@ -195,7 +195,7 @@ def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
     """
     if str(path) == "-":
         if sys.stdin.isatty():
-            raise usage("- means standard input, but that is a terminal", "name a file, or add < FILE")
+            raise usage("cannot read the file from a terminal (- means standard input)", "name a file, or add < FILE")
         yield sys.stdin.buffer, "standard input"
         return
     path = path_of(str(path), "FILE", code="usage")

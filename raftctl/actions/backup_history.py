@@ -52,7 +52,7 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
         return History(confirmed=committed, possible=last.index, newer=committed, shared=committed)
     continued = next(filter(None, (status.continues.get(about.cluster_id) for status in statuses)), None)
     if continued is None:
-        note = "the cluster has no record of continuing the log of this disk, so their histories cannot be compared"
+        note = "the cluster does not know whether it was recovered from this disk, so the two logs cannot be compared"
         return History(confirmed=0 if replays else committed, possible=last.index, newer=committed, shared=0, note=note)
     common = _common_index(about, continued)
     confirmed = max(committed, common)

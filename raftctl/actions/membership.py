@@ -320,7 +320,7 @@ def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Findin
 def _even(voters: Collection[int]) -> list[Finding]:
     if len(voters) % 2 or not voters:
         return []
-    measured = f"{len(voters)} voters tolerate no more failures than {len(voters) - 1}"
+    measured = f"{len(voters)} voters tolerate no more failures than {counted(len(voters) - 1, 'voter')}"
     return [Finding(rule="odd-voters", verdict=Verdict.WARN, measured=measured, threshold="an odd number of voters")]
 
 

@@ -179,10 +179,11 @@ def purge_log(
     purged, end = index_of(status.purged), index_of(status.snapshot)
     upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
+    entries = f"entry {goal}" if goal == purged + 1 else f"entries {purged + 1} to {goal}"
     asked = f" (you asked for {upto}, but the snapshot ends at {end})" if goal < upto else ""
     steps = [
         *(first.steps if first else ()),
-        f"node {node}: delete entries {purged + 1} to {goal}{asked or f' (its snapshot covers 1 to {end})'}"
+        f"node {node}: delete {entries}{asked or f' (its snapshot covers 1 to {end})'}"
         if goal > purged
         else f"node {node}: no entry can be deleted{asked}",
     ]

@@ -55,7 +55,7 @@ def send_to_node(
         if method != "GET" and reply.status >= 500:
             return reply  # its outcome may be unknown
         named["connection"] = "close"  # a balancer of connections chooses anew for the next one
-    raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}", unchanged=True, hint=_HINT)
+    raise CtlError("unreachable", f"requests to {url} reach other nodes, but never node {node}", unchanged=True, hint=_HINT)
 
 
 def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
@@ -73,7 +73,7 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
                 raise
         else:
             return
-    raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}", hint=_HINT)
+    raise CtlError("unreachable", f"requests to {url} reach other nodes, but never node {node}", hint=_HINT)
 
 
 def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None:

@@ -119,7 +119,7 @@ class ClockConflict(NamedTuple):
         earlier, later = (at[:19].replace("T", " ") for at in (self.earlier, self.later))
         return (
             f"the recorded times disagree: node {self.later_node} recorded {later} after node {self.earlier_node} "
-            f"had recorded {earlier}; a clock was wrong, so events may be out of order, or missing with --since"
+            f"had recorded {earlier}; because a clock was wrong, events may be out of order, and --since may miss some"
         )
 
 

@@ -102,7 +102,7 @@ def save(
     is_stdout = target == "-"
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
-        raise usage("- means standard output, but that is a terminal", "name a file or a directory")
+        raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
     place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
     for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):

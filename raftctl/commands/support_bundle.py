@@ -53,7 +53,7 @@ def support_bundle(
     path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")
     is_piped = str(path) == "-" and not session.flags.dry_run
     if is_piped and sys.stdout.isatty():
-        raise usage("- means standard output, but that is a terminal", "name a file, or use a pipe")
+        raise usage("cannot write an archive to a terminal (- means standard output)", "name a file, or use a pipe")
     check_absent([] if is_piped else [path], _OTHER_NAME)
     session.warns_of_credentials = False  # the diagnosis has them
     observed = session.client.observe()

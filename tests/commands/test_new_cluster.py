@@ -192,7 +192,7 @@ def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, c
 def test_a_node_that_ran_since_its_report_is_refused(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     found_store(directory)[1].close()
-    assert "was started since it was reported" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
+    assert "after its report was made" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
 
 
 def test_a_log_that_ends_elsewhere_than_reported_is_refused(tmp_path, config, directory, capsys):

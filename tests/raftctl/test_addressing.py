@@ -49,7 +49,7 @@ def test_the_own_address_of_a_member_is_preferred(raftctl, balance):
 
 def test_a_node_that_is_never_met_is_unreachable(raftctl, balance):
     acted = balance(1, 3)
-    assert "leads to other nodes, not to node 2" in raftctl(LINE, code=4).err
+    assert "never node 2" in raftctl(LINE, code=4).err
     assert acted == []
 
 

@@ -423,7 +423,7 @@ class DataDir:
         has_voted = has_hard_state and read_hard_state(self.path, self._files)[0] != HardState()
         if has_voted or segment_paths(self.path / LOG_DIRECTORY, self._files):
             raise Damaged(
-                f"{IDENTITY_NAME} is missing, but there is a vote or a log of a node",
+                f"{IDENTITY_NAME} is missing, but the directory still has a node's vote or log",
                 path=str(self.path),
                 hint=NEW_INCARNATION_HINT,
             )

@@ -76,7 +76,7 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
             f"nothing was wiped: this node's log holds {entry_text(known)}, so the barrier, {entry_text(recover_until)}, "
             "was made before the node stopped, or is another cluster's",
             path=str(path),
-            hint="while the node is stopped, let the leader write another barrier, then use that one",
+            hint="keep the node stopped, have the leader write a new barrier, and wipe with the new barrier",
         )
     return known
 

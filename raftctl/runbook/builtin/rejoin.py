@@ -192,7 +192,7 @@ class Rejoin(Runbook):
             ),
             Step(
                 name="protect",
-                title=f"Confirm the writes on the others, and let node {node} come back empty",
+                title=f"Write a barrier to the other voters, and let node {node} come back empty",
                 rules=self._rules_to_stop,
                 do=self._protect,
                 undo=self._revoke_permission,
