@@ -236,7 +236,8 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
         raise ExpectationFailed("this is not the directory that was reported; nothing was changed", path=path, hint=again)
     if identity.boot_count != survivor.boot_count:
         raise ExpectationFailed(
-            f"the node was started after its report was made (boot {identity.boot_count}, not {survivor.boot_count}), so its data may have changed; "
+            f"the node was started after its report was made (boot {identity.boot_count}, not {survivor.boot_count}), "
+            "so its data may have changed; "
             "nothing was changed",
             path=path,
             hint=f"stop it, then {again}",

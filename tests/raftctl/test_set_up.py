@@ -22,19 +22,23 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox, listens
 from raftctl.session import Session
-from scripts import generate_cli_reference
+from scripts import generate_programs
 from tests.ports import free_sandbox_port
 from tests.raftctl.fake_cluster import url
 
 
+def cli_page():
+    return next(text for path, text in generate_programs.pages().items() if path.name == "cli.md")
+
+
 def test_every_command_has_an_example():
-    assert "raftctl rejoin-node 3 --dry-run" in generate_cli_reference.page()
+    assert "raftctl rejoin-node 3 --dry-run" in cli_page()
 
 
 def test_an_installed_program_prints_the_reference_of_all_commands(raftctl):
     text = raftctl("help cli").out
     assert "### rejoin-node\n" in text
-    assert generate_cli_reference.page().endswith(text)
+    assert cli_page().partition("### rejoin-node\n")[2].strip() in text
 
 
 def test_a_context_is_added_used_shown_and_removed(raftctl):
