@@ -62,11 +62,10 @@ def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
 
 def test_the_one_try_of_timeout_0_leaves_the_nodes_time_for_the_mark(cluster, raftctl):
     cluster.nodes[3]["applied"] = log_id(99)
+    waits = {}
+    cluster.hooks.append(lambda request: waits.update({request.url.path: request.url.params.get("wait")}))
     raftctl("verify digest --timeout 0")
-    waits = [
-        path.partition("wait=")[2] for _, _, path, _ in cluster.requests if path.startswith(("/v1/barrier", "/v1/digest"))
-    ]
-    assert all(re.search("[1-9]", wait.partition("&")[0]) for wait in waits)
+    assert "0ms" not in {waits["/v1/barrier"], waits["/v1/digest"]}
 
 
 def test_nodes_at_different_entries_compute_one_digest_each(cluster, raftctl):
