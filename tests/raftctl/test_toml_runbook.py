@@ -76,7 +76,7 @@ def test_there_are_three_examples():
                 "df -h 2>&1": "2>&1 needs a shell",
                 "cat x | wc": "| needs a shell",
                 "cd /srv; ls": "/srv; needs a shell",
-                "ls a\\nls b": "has several lines",
+                "ls a\\nls b": "the command has several lines",
             }.items()
         ],
         ('[[steps]]\ndo = "command"\nrun = "ssh n{node} true"', "unknown parameter {node}"),

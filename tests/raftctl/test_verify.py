@@ -4,7 +4,6 @@ down?
 
 from __future__ import annotations
 
-import re
 import sys
 
 import httpx
