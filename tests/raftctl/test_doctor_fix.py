@@ -135,7 +135,7 @@ def by_a_person(cluster, raftctl):
     [
         (no_quorum, 11, "no quorum"),
         (no_equal_majority, 10, "equal data"),
-        (rebuilt_before, 10, "suspect"),
+        (rebuilt_before, 10, "check its disk"),
         (by_a_person, 10, "without an operator"),
     ],
 )

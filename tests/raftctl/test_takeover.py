@@ -76,7 +76,7 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     assert said in " ".join(raftctl("status").out.split())
     assert raftctl("status -o json").data["run"]["step"] == 4
     (finding,) = raftctl("doctor -o json").data["findings"]
-    advice = f"if the run was killed, doctor reports that within about {TTL_S / 60:g} minutes"
+    advice = f"there is nothing to do (if the run was killed, doctor reports that within about {TTL_S / 60:g} minutes)"
     assert (finding["evidence"], finding["fix"]) == (f"{said}; node 3 is down; {advice}", None)
     expire(cluster)
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
