@@ -152,6 +152,8 @@ def progress_text(observed: Observation, target: int) -> str:
         return f"it does not answer; {'according to the leader: ' * (replication is not None)}{text}"
     if status.stopped:
         return f"its engine is stopped; {text}"
+    if rejected := [alarm.detail for alarm in status.alarms if alarm.code == "snapshot_rejected"]:
+        return f"it has the alarm snapshot_rejected: {rejected[0]}"
     return f"{text}; it is recovering up to {status.recovering.until}" if status.recovering is not None else text
 
 
