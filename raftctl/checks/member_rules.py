@@ -139,19 +139,20 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
 
 def enough_space(observed: Observation, target: int) -> Finding:
     """Check that the target has space for the leader's database, and also for a full snapshot unless
-    the leader sends its database file.
+    the leader sends its database file. The database of a release before 0.4 is estimated from its rows.
     """
     status, leader, needed = observed.status(target), observed.leader, SPACE_RESERVE_BYTES
     if leader is not None:
         counts = leader.kv or KeyValueCounts()
-        sends_file = (
-            leader.snapshot_is_point and counts.file_bytes and status is not None and status.version == leader.version
-        )
-        snapshot_bytes = 0 if sends_file else counts.bytes + _ROW_BYTES * counts.keys
-        needed += counts.file_bytes + snapshot_bytes
-        to_send = BULK_RESERVE_BYTES + (
-            snapshot_bytes if leader.snapshot_is_point else 0
-        )  # the leader has to take a full snapshot first
+        rows_bytes = counts.bytes + _ROW_BYTES * counts.keys
+        is_estimate = leader.version.startswith(("0.1.", "0.2.", "0.3."))  # these do not report the size of the file
+        has_point = leader.snapshot_is_point or leader.version.startswith("0.3.")
+        is_converted = all(alarm.code != "state_unchecked" for alarm in leader.alarms)
+        is_same_release = status is not None and status.version == leader.version
+        sends_file = has_point and (counts.file_bytes or is_estimate) and is_converted and is_same_release
+        snapshot_bytes = 0 if sends_file else rows_bytes
+        needed += (rows_bytes if is_estimate else counts.file_bytes) + snapshot_bytes
+        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if has_point else 0)  # it has to take a full snapshot first
         if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
             measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
             hint = Advice(f"free space on node {leader.node_id}, or let another node lead", Command("transfer-leader"))

@@ -604,6 +604,10 @@ def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(cluster: Rej
         (lambda c: c.nodes[3].update(state="shutdown"), "its engine is stopped; 0 entries behind"),
         (lambda c: c.target(3).update(lag=9), "9 entries behind"),
         (lambda c: c.lead(None), "no leader reports on it"),
+        (
+            lambda c: c.nodes[3].update(alarms=[{"code": "snapshot_rejected", "detail": "no space"}]),
+            "it has the alarm snapshot_rejected: no space",
+        ),
     ],
 )
 def test_a_node_that_does_not_catch_up_gives_the_reason_itself(cluster, prepare, reason):
@@ -677,6 +681,9 @@ def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, 
         ({}, {"free_bytes": 0}, "364.0 MiB"),
         ({"snapshot_is_point": False}, {"free_bytes": 0}, "464.0 MiB"),
         ({}, {"free_bytes": 0, "version": "0.2.0"}, "464.0 MiB"),
+        ({"alarms": [{"code": "state_unchecked", "detail": "not converted"}]}, {"free_bytes": 0}, "464.0 MiB"),
+        ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0}, "264.0 MiB"),
+        ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0, "version": "0.3.0"}, "164.0 MiB"),
         ({"free_bytes": 2**20}, {}, "32.0 MiB"),
         ({"free_bytes": 2**26}, {"version": "0.2.0"}, "132.0 MiB"),
     ],
