@@ -225,9 +225,7 @@ def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> 
         return for_missing_directory(observed, status.node_id)
     if must_retire(observed, status):
         return for_older_copy(observed, status.node_id)
-    return Advice(
-        "the node still has its data and its vote, so rebuild it without --blank", Command("rejoin-node", status.node_id)
-    )
+    return Advice("the node has its data, so leave out --blank", Command("rejoin-node", status.node_id))
 
 
 def _blank_space(observed: Observation, target: int, *, starts: bool) -> Finding:
