@@ -1,7 +1,8 @@
-"""The pages on triggers, members, rejoins, runbooks and security, followed literally on the lived-in cluster.
+"""The pages on operating a cluster, followed literally on the lived-in cluster.
 
 Each procedure runs directly, and through nginx while the members' own addresses are closed. A writer
-runs meanwhile, and every write that it saw acknowledged is looked for afterwards.
+runs meanwhile, and every write that it saw acknowledged is looked for afterwards. The samples of output
+are those of the direct way.
 """
 
 from __future__ import annotations
@@ -23,21 +24,23 @@ from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
 from tests.acceptance.surroundings import Balancer, closed_addresses, machines
 
-DRAIN = "drain: before a reboot"
-RESTART = "rolling-restart: after new settings or a new version"
-REPLACE = "replace-node: for a machine that is gone"
 OWN, RESUMING = "A runbook of your own", "Resuming and undoing a run"
+STATUS, DOCTOR, EXPLAIN = "status and health", "doctor: when something is wrong", "explain: before you change something"
+WATCH, HISTORY = "watch and top: while it happens", "history: what happened, by whom, and why"
+DIGEST = "verify digest: compare the data"
 FOLLOWED = {
-    "triggers.md": ["elect", "purge-log"],
-    "members.md": ["Members", "Move a machine", DRAIN, RESTART, REPLACE],
-    "rejoin.md": ["rejoin-node"],
-    "runbooks.md": [OWN, RESUMING],
+    "triggers.md": ["transfer-leader", "elect", "Forcing an election", "heartbeat", "snapshot", "purge-log"],
+    "members.md": ["Add nodes", "Remove nodes", "Move a machine", "replace-node", "drain", "rolling-restart"],
+    "rejoin.md": ["rejoin-node", "Retired data"],
+    "runbooks.md": [RESUMING, OWN],
+    "observing.md": [STATUS, DOCTOR, EXPLAIN, WATCH, HISTORY, DIGEST],
+    "troubleshooting.md": ["inspect"],
     "security.md": [
         *("Give a colleague access", "Revoke a client's certificate"),
-        *("Renew a certificate", "Tokens and roles", "Rotate a credential"),
+        *("Tokens and roles", "Rotate a credential", "Renew a certificate"),
     ],
 }
-"""Those about setting up, colleagues, rotation and moving are followed in test_documented_setup.py."""
+"""The sections on colleagues, rotation and moving are followed in test_documented_setup.py."""
 _numbers = itertools.count()
 
 
@@ -47,6 +50,7 @@ class Site:
     def __init__(self, cluster: LivedIn, balancer: Balancer | None) -> None:
         self.cluster = cluster
         self.balancer = balancer
+        self.is_direct = balancer is None
         self.serving = ExitStack()
 
     def serve(self) -> None:
@@ -63,6 +67,7 @@ class Site:
         if self.cluster.leader().node_id != node_id:
             self.cluster.ask_leader("/v1/trigger/transfer-leader", {"to": node_id})
         wait_until(lambda: self.cluster.leader().node_id == node_id, f"node {node_id} leads")
+        self.cluster.healthy()
 
     def voters(self) -> list[int]:
         (voters,) = self.cluster.leader().status()["membership"]["configs"]
@@ -78,7 +83,7 @@ def site(request, lived_in: LivedIn, monkeypatch) -> Iterator[Site]:
     site = Site(lived_in, Balancer(lived_in) if request.param == "through-nginx" else None)
     context = lived_in.config.read_text()
     drivers = re.search(r"```toml\n(.*?)```", sections("runbooks.md")["Drivers"], re.DOTALL)[1]
-    drivers = drivers.replace("demo", lived_in.name).replace('driver = "command"\n', "")
+    drivers = drivers.replace('driver = "command"\n', "")
     written = context + "".join(drivers.replace("3", str(node)) for node in VOTERS)
     with machines(lived_in), site.serving, closed_addresses() as closed:
         if site.balancer is not None:
@@ -96,6 +101,7 @@ def cluster(site: Site) -> Iterator[LivedIn]:
     """The cluster under a writer."""
     with Load(site.cluster, f"load-{next(_numbers)}/", writers=1) as load:
         load.more(1)
+        site.cluster.healthy()
         yield site.cluster
         load.more(1)
     assert site.cluster.is_whole()
@@ -123,20 +129,30 @@ def test_every_section_with_commands_is_followed(page):
 
 
 def test_triggers_and_drain(site: Site, cluster: LivedIn):
-    site.lead(3)
-    with reading(cluster, "triggers.md", "elect", samples=False) as page:
-        forced = re.search(r"raftctl elect [^\n;]*--force", page.next(code=5).stderr)[0]
-        assert cluster.leader().node_id == 3
-        term = cluster[3].status()["term"]
-        assert page.type(forced, code=None).code in {0, 7}  # under writes, a node with a longer log may win
+    site.lead(1)
+    with reading(cluster, "triggers.md", "transfer-leader", samples=site.is_direct) as page:
+        page.next()
+        assert cluster.leader().node_id == 2
+    site.lead(1)
+    with reading(cluster, "triggers.md", "elect", samples=site.is_direct) as page:
+        page.next(code=5)
+        assert cluster.leader().node_id == 1
+    with reading(cluster, "triggers.md", "Forcing an election") as page:
+        term = cluster[1].status()["term"]
+        assert page.next(code=None).code in {0, 7}  # under writes, a node with a longer log may win
         assert cluster.leader().status()["term"] > term
     site.lead(3)
-    with reading(cluster, "triggers.md", "purge-log", samples=False) as page:
+    with reading(cluster, "triggers.md", "heartbeat", samples=site.is_direct) as page:
+        page.next()
+    with reading(cluster, "triggers.md", "snapshot", samples=site.is_direct) as page:
+        page.next()
+    with reading(cluster, "triggers.md", "purge-log", samples=site.is_direct) as page:
         before = [node.status()["purged"] for node in cluster]
-        page.type("raftctl snapshot --all")
-        page.next({"1000000": 10**15})  # a restored cluster has high indexes
+        page.next({"1200": cluster[3].status()["snapshot"]["index"]})
         assert changed(before, [node.status()["purged"] for node in cluster]) == [3]
-    with reading(cluster, "members.md", DRAIN, samples=False) as page:
+        page.next()
+        assert changed(before, [node.status()["purged"] for node in cluster]) == [1, 2, 3]
+    with reading(cluster, "members.md", "drain", samples=site.is_direct) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]
         assert cluster.leader().node_id != 3
@@ -145,8 +161,9 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
 
 
 def test_rolling_restart(cluster: LivedIn):
-    with reading(cluster, "members.md", RESTART, samples=False) as page:
+    with reading(cluster, "members.md", "rolling-restart") as page:
         for restarted in ([], [1, 2, 3], [2, 3]):
+            cluster.healthy()
             before = starts(cluster)
             page.next()
             assert changed(before, starts(cluster)) == restarted
@@ -154,23 +171,25 @@ def test_rolling_restart(cluster: LivedIn):
 
 def test_members_and_replace_node(site: Site, cluster: LivedIn):
     cluster.start_empty(4, 5)
-    with reading(cluster, "members.md", "Members", samples=False) as page:
+    with reading(cluster, "members.md", "Add nodes", samples=False) as page:
+        del page.left[:-1]  # test_documented_setup.py also makes the files and starts the nodes
         page.next({"10.0.0.4": site.name(4), "10.0.0.5": site.name(5)})
-        assert site.voters() == [1, 2, 3, 4, 5]
-        site.lead(5)
-        page.type("raftctl member remove 5")
-        cluster[5].wait(lambda status: "removed" in [alarm["code"] for alarm in status["alarms"]], "the alarm")
-        cluster.retire(5)
-        page.type("raftctl member remove 3")
-        cluster.retire(3)
+    assert site.voters() == [1, 2, 3, 4, 5]
+    site.lead(5)
+    with reading(cluster, "members.md", "Remove nodes") as page:
+        page.next({"4 5": "3 5"})
+    cluster[5].wait(lambda status: "removed" in [alarm["code"] for alarm in status["alarms"]], "the alarm")
+    cluster.retire(5)
+    cluster.retire(3)
     assert site.voters() == [1, 2, 4]
     cluster.start_empty(3)
+    site.lead(1)
     cluster.retire(4)
-    with reading(cluster, "members.md", REPLACE, samples=False) as page:
+    with reading(cluster, "members.md", "replace-node") as page:
         page.words |= {"replace-node 3": "replace-node 4", "https://10.0.0.4:9101": site.name(3)}
         page.next()
         page.next()
-        page.inline("context refresh")
+    site.text("members.md", "Checks before a membership change").inline("context refresh")
     cluster.nodes = dict(sorted(cluster.nodes.items()))
     assert site.voters() == [1, 2, 3]
     cluster.raftctl("health", "--wait")
@@ -178,25 +197,26 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
 
 def test_rejoin(site: Site, cluster: LivedIn):
     before = retired(cluster)
-    with reading(cluster, "rejoin.md", "rejoin-node", samples=False) as page:
-        page.words["--confirm dev"] = f"--confirm {cluster.name}"
-        while page.left:
-            page.next()
+    site.lead(1)
+    with reading(cluster, "rejoin.md", "rejoin-node", samples=site.is_direct) as page:
+        page.next()
     assert changed(before, retired(cluster)) == [3]
-    page = site.text("rejoin.md", "Rebuilding a node")
     site.lead(1)
     cluster[3].terminate()
     cluster[3].start("--stopped")
-    page.inline("^raftctl rejoin-node 3$")
+    site.text("rejoin.md", "If the node does not start").inline("^raftctl rejoin-node")
     assert retired(cluster)[2] == before[2] + 2
-    site.text("rejoin.md", "Retired data").inline("^raftctl retired remove")
+    cluster.healthy()
+    with reading(cluster, "rejoin.md", "Retired data", samples=site.is_direct) as page:
+        page.next()
+        page.next()
     assert retired(cluster)[2] == 0
 
     site.lead(1)
     old = cluster[3].status()["incarnation"]
     cluster.lose(3)
     cluster.start_empty(3)
-    site.text("rejoin.md", "rejoin-node --blank").inline("--blank")
+    site.text("rejoin.md", "rejoin-node --blank").inline("^raftctl .*--blank")
     assert cluster[3].status()["incarnation"] != old
     assert site.voters() == [1, 2, 3]
 
@@ -211,11 +231,11 @@ def test_rejoin(site: Site, cluster: LivedIn):
     assert retired(cluster) == [*before[:2], 1]
 
 
-def test_runbooks(cluster: LivedIn):
+def test_runbooks(site: Site, cluster: LivedIn):
     shutil.copytree(ROOT / "examples/runbooks", cluster.directory / "examples/runbooks", dirs_exist_ok=True)
     installed, fails = cluster.directory / "installed", cluster.directory / "apt-fails"
     installed.unlink(missing_ok=True)
-    with reading(cluster, "runbooks.md", OWN, samples=False) as page:
+    with reading(cluster, "runbooks.md", OWN) as page:
         while page.left:
             page.next()
     book = re.search(r"```toml\n(.*?)```", sections("runbooks.md")[OWN], re.DOTALL)[1]
@@ -224,7 +244,7 @@ def test_runbooks(cluster: LivedIn):
     fails.touch()  # the step fails, and so does its undo
     page.type("raftctl runbook run patch.toml --set package=curl", code=9)
     fails.unlink()
-    with reading(cluster, "runbooks.md", RESUMING, samples=False) as page:
+    with reading(cluster, "runbooks.md", RESUMING) as page:
         page.words["20261124T141030Z-rejoin-node-3-1d2d"] = cluster.last_run()["run"]
         page.next()
         page.next()
@@ -232,7 +252,8 @@ def test_runbooks(cluster: LivedIn):
         page.next()
     assert starts(cluster) == before
     assert all(node.status()["runtime_config"]["enable_elect"] for node in cluster)
-    page.type("raftctl runbook run patch.toml --set package=curl")
+    cluster.healthy()
+    site.text("runbooks.md", OWN).inline("^raftctl runbook run")
     assert changed(before, starts(cluster)) == sorted(followers)
     assert sorted(installed.read_text().splitlines()[-2:]) == [f"{node} install -y curl" for node in sorted(followers)]
 
@@ -247,7 +268,7 @@ def test_tokens(cluster: LivedIn):
         for node in cluster:
             wait_until(lambda node=node: node.client.get("/v1/status", headers=headers).status_code == code, f"{code}")
 
-    with reading(cluster, "security.md", "Tokens and roles", samples=False) as page:
+    with reading(cluster, "security.md", "Tokens and roles") as page:
         copy = page.left[-1]
         page.next()
         page.type(copy)
@@ -258,7 +279,7 @@ def test_tokens(cluster: LivedIn):
     until_shop_gets(401)
 
 
-def test_certificates_and_their_authority(site: Site):
+def test_certificates_and_their_ca(site: Site):
     cluster = site.cluster
 
     def seen() -> list[tuple[str, int]]:
@@ -274,11 +295,11 @@ def test_certificates_and_their_authority(site: Site):
         cluster.raftctl("kv", "put", "secure", "yes")
 
     begun, before = starts(cluster), seen()
-    with reading(cluster, "security.md", "Renew a certificate", samples=False) as page:
+    with reading(cluster, "security.md", "Renew a certificate") as page:
         page.next()
         page.next({"orders-1/node-1": "certs/node-1"})
     until_all(before)
-    page = site.text("security.md", "Replace the authority")
+    page = site.text("security.md", "Replace the CA")
     for step in ("cert ca --renew", "cert renew", "--drop-earlier"):
         before = seen()
         page.inline(step)
@@ -286,6 +307,43 @@ def test_certificates_and_their_authority(site: Site):
     assert ([count for _fingerprint, count in seen()], starts(cluster)) == ([1, 1, 1], begun)
     found = json.loads(page.type("raftctl doctor -o json", code=None).stdout)["data"]["findings"]
     assert [one for one in found if one["severity"] == "bad"] == []
+
+
+def test_observing(lived_in: LivedIn):
+    cluster = lived_in
+    Site(cluster, None).lead(1)
+    cluster.raftctl("context", "refresh", "--yes")
+    cluster.raftctl("transfer-leader", "--to", "2", "--reason", "patch night", "--yes")
+    with reading(cluster, "observing.md", HISTORY) as page:
+        page.next()
+    Site(cluster, None).lead(1)
+    cluster.settled()
+    with reading(cluster, "observing.md", STATUS) as page:
+        page.next()
+    with reading(cluster, "observing.md", WATCH) as page:
+        page.next()
+        page.next()
+    with reading(cluster, "observing.md", DIGEST) as page:
+        page.next()
+    with reading(cluster, "observing.md", EXPLAIN) as page:
+        page.next()
+    cluster[3].terminate()
+    with reading(cluster, "observing.md", DOCTOR) as page:
+        page.next(code=10)
+    cluster[3].start()
+
+
+def test_inspect(lived_in: LivedIn, tmp_path):
+    for value in (b"before", b"will be damaged", b"after"):
+        lived_in.put("inspected", value)
+    lived_in.settled()
+    lived_in[1].terminate()
+    copy = shutil.copytree(lived_in[1].data, tmp_path / "n1", ignore=shutil.ignore_patterns("retired-*"))
+    lived_in[1].start()
+    for segment in copy.glob("log/*.seg"):
+        segment.write_bytes(segment.read_bytes().replace(b"will be damaged", b"WILL BE DAMAGED"))
+    with reading(lived_in, "troubleshooting.md", "inspect") as page:
+        page.next({"/var/lib/raft/n1": copy}, code=14)
 
 
 def reconfigure(cluster: LivedIn, extra: Callable[[int], str], holds: Callable[[dict], object], tls) -> None:
@@ -308,6 +366,7 @@ def reconfigure(cluster: LivedIn, extra: Callable[[int], str], holds: Callable[[
 def test_a_refused_certificate_and_the_way_to_plaintext_and_back(lived_in: LivedIn):
     """Only directly: behind a balancer, the members see neither a client's certificate nor its scheme."""
     cluster, tls = lived_in, ssl.create_default_context(cafile=lived_in.ca)
+    cluster.healthy()
     begun, secure = starts(cluster), {node.node_id: node.extra for node in cluster}
 
     def with_tls(lines: str, security: str = "") -> Callable[[int], str]:
@@ -325,6 +384,7 @@ def test_a_refused_certificate_and_the_way_to_plaintext_and_back(lived_in: Lived
     allowed = with_tls('mode = "allow"', "insecure_allow_plaintext = true")
     reconfigure(cluster, allowed, lambda now: now["mode"] == "allow", None)
     for node_id in VOTERS:
+        cluster.healthy()
         page.inline("set-address", {"1=": f"{node_id}=", "10.0.0.1": f"10.0.0.{node_id}"})
     page.inline("context remove")
     page.type(f"raftctl context add orders --token-file {cluster.token} {' '.join(f'-e {node.url}' for node in cluster)}")
@@ -338,6 +398,7 @@ def test_a_refused_certificate_and_the_way_to_plaintext_and_back(lived_in: Lived
     reconfigure(cluster, secure.get, lambda now: now["mode"] == "require", tls)
     fixes = " ; ".join(one["fix"] or "" for one in page.type("raftctl doctor -o json", code=None).data["findings"])
     for command in dict.fromkeys(re.findall(r"raftctl member set-address [^\s;]+", fixes)):
+        cluster.healthy()
         page.type(command)
     members = cluster.leader().status()["membership"]["nodes"].values()
     assert [member["management"] for member in members] == [node.url for node in cluster]

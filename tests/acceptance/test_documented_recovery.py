@@ -12,13 +12,14 @@ from contextlib import suppress
 
 import httpx
 
-from tests.acceptance.cluster import Load, missing, read_all, wait_until
+from tests.acceptance.cluster import ROOT, Load, missing, read_all, wait_until
 from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
 from tests.kv.database_files import flip
 
 MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Everything is gone"
 DAMAGED = "Every copy is damaged"
+SAVE, MAX_AGE, OBJECT_STORE = "Save a backup", "Notice when backups stop", "Use an object store"
 EXAMPLE = "orders-20261218T140007Z-18204.raftbackup"
 AWS = """#!/bin/sh
 # aws s3 cp FROM TO, with a file as the bucket
@@ -70,7 +71,12 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
 
 
 def test_every_section_with_commands_is_followed():
-    assert [heading for heading, text in sections("backup.md").items() if commands(text)] == ["Backups"]
+    assert [heading for heading, text in sections("backup.md").items() if commands(text)] == [
+        SAVE,
+        "Daily backup",
+        MAX_AGE,
+        OBJECT_STORE,
+    ]
     followed = ["Restore keys", MAJORITY, DAMAGED, LOST_DISK, "Two clusters", EVERYTHING]
     assert [heading for heading, text in sections("disaster.md").items() if commands(text)] == followed
 
@@ -81,18 +87,21 @@ def test_backups(lived_in: LivedIn):
     aws.parent.mkdir()
     aws.write_text(AWS)
     aws.chmod(0o755)
-    with Load(lived_in, "saved/") as load, reading(lived_in, "backup.md", "Backups", samples=False) as page:
-        page.words["/backup/orders"] = folder
+    with Load(lived_in, "saved/") as load:
         load.more(50)
         before = set(load.acknowledged)
-        page.next()
+        with reading(lived_in, "backup.md", SAVE) as page:
+            page.next({"/backup/orders": folder})
         (file,) = folder.glob("*.raftbackup")
         assert before <= set(lived_in.raftctl("backup", "list", str(file), "saved/", "-o", "name").stdout.split())
-        page.type(re.search(r"^ExecStart=(.*)", sections("backup.md")["Backups"], re.MULTILINE)[1])
+        unit = (ROOT / "deploy/systemd/raft-backup.service").read_text()
+        page.type(re.search(r"^ExecStart=/usr/local/bin/(.*)", unit, re.MULTILINE)[1], {"/var/lib/raft-backup": folder})
         assert len(list(folder.glob("*.raftbackup"))) == 2
-        page.inline("^raftctl backup status")
-        page.next()
-        page.next()
+        with reading(lived_in, "backup.md", MAX_AGE) as page:
+            page.next()
+        with reading(lived_in, "backup.md", OBJECT_STORE) as page:
+            page.next()
+            page.next()
     recorded = json.loads(lived_in[1].read("raftctl/backup"))
     assert lived_in.raftctl("backup", "verify", "bucket", "-o", "json").data["sha256"] in json.dumps(recorded)
 
@@ -104,7 +113,7 @@ def test_restore_keys(lived_in: LivedIn):
         node.client.delete(f"/v1/kv/config/{name}").raise_for_status()
     for name in "def":
         lived_in.put(f"config/{name}", b"newer")
-    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys", samples=False) as page:
+    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys") as page:
         assert "config/a" in page.next().stdout
         page.next()
         assert (node.read("config/a"), node.read("config/d")) == (KEYS["config/a"], b"newer")
@@ -123,7 +132,7 @@ def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: L
         load.more(50)
         ahead = lived_in.leader().node_id
         disks = dict(zip((2, 3), lived_in.lose(2, 3), strict=True))
-    with reading(lived_in, "disaster.md", MAJORITY, samples=False) as page:
+    with reading(lived_in, "disaster.md", MAJORITY) as page:
         plan = plan_and_continue(lived_in, page)
         lived_in.start_empty(2, 3)
         page.next()
@@ -133,7 +142,7 @@ def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: L
     assert len(lacking) >= 40
 
     lived_in.put(lacking[0], b"written by the new cluster")
-    with reading(lived_in, "disaster.md", LOST_DISK, samples=False) as page:
+    with reading(lived_in, "disaster.md", LOST_DISK) as page:
         page.words |= {"/mnt/old/n2": disks[ahead], "18204": plan["surely_committed"]}
         page.next()
         assert lacking[0] in page.next().stdout
@@ -146,6 +155,7 @@ def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: L
 
 
 def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
+    lived_in.healthy()
     lived_in.raftctl("transfer-leader", "--to", "2", "--yes")
     with Load(lived_in, "deposed/") as load:
         load.more(20)
@@ -206,7 +216,7 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
         (lived_in.directory / file).unlink(missing_ok=True)
     for node in lived_in:
         node.kill()
-    with reading(lived_in, "disaster.md", DAMAGED, samples=False) as page:
+    with reading(lived_in, "disaster.md", DAMAGED) as page:
         for command in (page.left.pop(0), page.left.pop(0)):
             for one in VOTERS:
                 page.type(command, on(lived_in, one) | {"n1.raftbackup": f"n{one}.raftbackup"}, code=14)
@@ -216,6 +226,7 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
         for node_id in others:
             page.again(on(lived_in, node_id))
         lived_in.start()
+        lived_in.leader()
         page.next()
         assert lived_in[1].read(f"hit/{first}") is None
         page.next({"n2.": f"n{others[0]}."})
@@ -250,6 +261,8 @@ def test_the_old_data_is_brought_back(lived_in: LivedIn):
     page.next()
     page.next()
     retired = re.search(r"retired-[\w-]+", page.next().stdout)[0]
+    page = Reader(lived_in, sections("disaster.md")["After the recovery"])
+    page.words = on(lived_in, 1)
     page.inline("^raft-engine restore", {"NAME": retired})
     for node_id, disk in zip((2, 3), disks, strict=True):
         disk.rename(lived_in[node_id].data)
@@ -272,7 +285,7 @@ def test_two_survivors_were_recovered_separately(lived_in: LivedIn):
         lived_in.put(f"only/{survivor}", b"acknowledged")
         lived_in[other if survivor == 1 else survivor].kill()
 
-    with reading(lived_in, "disaster.md", "Two clusters", samples=False) as two:
+    with reading(lived_in, "disaster.md", "Two clusters") as two:
         two.next({"/var/lib/raft/n2": lived_in[2].data})
         assert "only/2" in two.next().stdout
         two.next({"order/71": "only/2"})
@@ -291,7 +304,7 @@ def test_everything_is_gone(lived_in: LivedIn):
         save(lived_in, "orders.raftbackup")
         lived_in.lose(*VOTERS)
     lived_in.start_empty(*VOTERS)
-    with reading(lived_in, "disaster.md", EVERYTHING, samples=False) as page:
+    with reading(lived_in, "disaster.md", EVERYTHING) as page:
         page.next()
     again = page.type(f"raftctl backup restore orders.raftbackup --member {lived_in.address(1)} -o json").data
     assert (again["restored_earlier"], again["voters"]) == (True, [1, 2, 3])
@@ -307,7 +320,7 @@ def test_a_backup_is_restored_on_machines_with_old_data(lived_in: LivedIn):
     lived_in.put("config/a", b"spoiled")
     for node in lived_in:
         node.kill()
-    page = Reader(lived_in, sections("disaster.md")[EVERYTHING])
+    page = Reader(lived_in, sections("disaster.md")["Restore on the machines"])
     page.inline("new-cluster .*--from", on(lived_in, 1))
     lived_in[1].start()
     for node_id in (2, 3):

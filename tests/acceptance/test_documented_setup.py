@@ -1,4 +1,4 @@
-"""The secure cluster of README.md, followed literally. Addresses on loopback stand for the machines."""
+"""The pages on setting up a secure cluster, followed literally. Addresses on loopback stand for the machines."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ import pytest
 from raftctl.client.listening import accepts_connections
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.pages import Reader, commands, sections
+from tests.samples import comparing
+
+SET_UP = "A cluster on three machines"
 
 SCP = """#!/bin/sh
 # scp [-r] FROM... HOST:[TO], with a directory as each machine
@@ -86,7 +89,7 @@ def page(make_cluster):
     (cluster.directory / "bin").mkdir()
     (cluster.directory / "bin/scp").write_text(SCP)
     (cluster.directory / "bin/scp").chmod(0o755)
-    reader = Machines(cluster, sections("../README.md")["On three machines"])
+    reader = Machines(cluster, "")
     yield reader
     for process in reader.processes:
         process.kill()
@@ -94,12 +97,16 @@ def page(make_cluster):
 
 
 def test_a_secure_cluster_is_formed_and_grown(page):
-    page.next()
-    page.copy_and_start(1, 2, 3)
-    assert re.fullmatch(r"Cluster orders formed: voters 1, 2 and 3; node \d is the leader\n", page.next().stdout)
-    page.next()
-    page.copy_and_start(4, 5)
-    assert "voters are 1, 2, 3, 4 and 5" in page.next().stdout
+    page.turn_to("cluster.md", SET_UP)
+    with comparing("cluster.md", SET_UP) as page.comparison:
+        page.next()
+        page.copy_and_start(1, 2, 3)
+        page.next()
+    page.turn_to("members.md", "Add nodes")
+    with comparing("members.md", "Add nodes") as page.comparison:
+        page.next()
+        page.copy_and_start(4, 5)
+        page.next()
     assert page.left == []
     assert page.findings() == {}
     assert "leadership transferred" in page.type("raftctl transfer-leader").stdout
@@ -132,7 +139,7 @@ def test_a_secure_cluster_is_formed_and_grown(page):
 
 def test_an_ordinary_week(page):
     here = page._cluster.directory
-    _new, *steps = commands(sections("cluster.md")["A cluster on three machines"])
+    _new, *steps = commands(sections("cluster.md")[SET_UP])
     page.left = [*commands(sections("cluster.md")["Correct a mistyped host"]), *steps]
     page.next()
     assert page.next().stdout.endswith("raftctl init\n")
@@ -195,6 +202,7 @@ def test_an_ordinary_week(page):
 
     page.type("raftctl cert renew node-1")
     assert "node 1: does not use its latest certificate" in page.type("raftctl doctor", code=None).stdout
+    page.type("raftctl health --wait")
     page.type("raftctl drain 10.0.0.3")
     page.processes[2].terminate()
     page.processes[2].wait()

@@ -67,7 +67,7 @@ def example() -> NodeEntry:
     block = next(
         text for text in re.findall(r"```toml\n(.*?)```", DOCS.read_text(), re.DOTALL) if "raft-engine wipe" in text
     )
-    entry = tomllib.loads(block)["contexts"]["demo"]["nodes"]["3"]
+    entry = tomllib.loads(block)["contexts"]["orders"]["nodes"]["3"]
     return NodeEntry(**{key.replace("-", "_"): value for key, value in entry.items()})
 
 

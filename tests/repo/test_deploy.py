@@ -47,10 +47,9 @@ def test_the_alerts_are_raised_in_recorded_situations():
     assert told.returncode == 0, told.stdout + told.stderr
 
 
-@pytest.mark.parametrize("page", ["cluster.md", "runbooks.md"])
-def test_the_documented_driver_wipes_as_the_user_of_the_unit(page):
+def test_the_documented_driver_wipes_as_the_user_of_the_unit():
     [user] = re.findall(r"^User=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
-    commands = re.findall(r"^(?:wipe|restore) = .*", (ROOT / "docs" / page).read_text(), re.MULTILINE)
+    commands = re.findall(r"^(?:wipe|restore) = .*", (ROOT / "docs" / "runbooks.md").read_text(), re.MULTILINE)
     assert [f"sudo -u {user} raft-engine " in command for command in commands] == [True, True]
 
 

@@ -14,14 +14,11 @@ from tests.samples import DOCS, comparing, not_printed, rewritten, sections
 
 ROOT = DOCS.parent
 NOT_YET = {
-    "backup.md",
-    "cluster.md",
-    "disaster.md",
-    "members.md",
-    "observing.md",
-    "rejoin.md",
-    "triggers.md",
-    "troubleshooting.md",
+    "quickstart.md",
+    "scripting.md",
+    "../README.md",
+    "clients.md",
+    "http-api.md",
 }
 
 
