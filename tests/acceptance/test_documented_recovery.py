@@ -71,9 +71,10 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
 
 
 def test_every_section_with_commands_is_followed():
+    needs_root = "Daily backup"  # test_backups runs the command of its unit
     assert [heading for heading, text in sections("backup.md").items() if commands(text)] == [
         SAVE,
-        "Daily backup",
+        needs_root,
         MAX_AGE,
         OBJECT_STORE,
     ]
