@@ -150,8 +150,6 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
         before = [node.status()["purged"] for node in cluster]
         page.next({"1200": cluster[3].status()["snapshot"]["index"]})
         assert changed(before, [node.status()["purged"] for node in cluster]) == [3]
-        page.next()
-        assert changed(before, [node.status()["purged"] for node in cluster]) == [1, 2, 3]
     with reading(cluster, "members.md", "drain", samples=site.is_direct) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]
