@@ -1,6 +1,6 @@
 """Reports which build of the engine runs: plain Python, or with compiled modules.
 
-Both are built from the same source and behave alike (docs/cluster.md, "Install").
+Both are built from the same source and behave alike (docs/install.md).
 """
 
 from __future__ import annotations

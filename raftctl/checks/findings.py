@@ -3,7 +3,7 @@ required.
 
 A refusal prints the numbers. Rules are overridden by name; there is no option that overrides all of
 them.
-Source: docs/rejoin.md (rules).
+Source: docs/rules.md.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ which count only what raftctl has seen. Statements about the cluster ask `Quorum
 `doubt_of_lost_quorum`, which also hear the leader and its followers as witnesses.
 
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
-Source: docs/observing.md (which nodes count as up).
+Source: docs/concepts.md (which nodes count as up).
 """
 
 from __future__ import annotations
