@@ -116,7 +116,7 @@ def not_printed(sample: list[str], *streams: str) -> list[str]:
 
 def rewritten(sample: list[str], screen: str) -> list[str]:
     """Return the sample for a new output. It keeps the lines that still match, and leaves out what `…` left out."""
-    printed = [line.rstrip() for line in screen.rstrip().splitlines()]
+    printed = [line.rstrip() for line in screen.strip("\n").splitlines()]
 
     def key(shown: str) -> str:
         return GAP if shown.strip() == GAP else masked(next((line for line in printed if matches(shown, line)), shown))

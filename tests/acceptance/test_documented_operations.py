@@ -326,6 +326,7 @@ def test_observing(lived_in: LivedIn):
     with reading(cluster, "observing.md", EXPLAIN) as page:
         page.next()
     cluster[3].terminate()
+    cluster.until_leader(lambda leader: leader["replication"]["3"]["last_ack_ms_ago"] > 2000, "the leader misses node 3")
     with reading(cluster, "observing.md", DOCTOR) as page:
         page.next(code=10)
     cluster[3].start()
