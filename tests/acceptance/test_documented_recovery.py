@@ -181,7 +181,7 @@ def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
         page.next()
 
     before = read_all(lived_in[1], "")
-    with reading(lived_in, "disaster.md", LOST_DISK, samples=False) as page:
+    with reading(lived_in, "disaster.md", LOST_DISK) as page:
         page.words |= {"/mnt/old/n2": disk, "18204": acknowledged, "n2.raftbackup": "deposed.raftbackup"}
         page.next()
         while page.left:
