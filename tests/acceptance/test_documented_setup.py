@@ -96,6 +96,10 @@ def page(make_cluster):
         process.wait()
 
 
+def test_the_readme_has_the_same_commands():
+    assert commands(sections("../README.md")["On three machines"]) == commands(sections("cluster.md")[SET_UP])
+
+
 def test_a_secure_cluster_is_formed_and_grown(page):
     page.turn_to("cluster.md", SET_UP)
     with comparing("cluster.md", SET_UP) as page.comparison:

@@ -13,13 +13,6 @@ from tests import samples
 from tests.samples import DOCS, comparing, not_printed, rewritten, sections
 
 ROOT = DOCS.parent
-NOT_YET = {
-    "quickstart.md",
-    "scripting.md",
-    "../README.md",
-    "clients.md",
-    "http-api.md",
-}
 
 
 def compared_in(source: str) -> Iterator[tuple[object, ...]]:
@@ -38,9 +31,7 @@ def test_every_sample_of_output_is_compared_by_a_test():
     calling = [source for source in sources if re.search(r"import .*\b(?:comparing|reading)\b", source)]
     compared = {place for source in calling for place in compared_in(source)}
     pages = {os.path.relpath(path, DOCS) for path in [*ROOT.glob("*.md"), *DOCS.rglob("*.md")] if not path.is_symlink()}
-    shown = {
-        (page, heading) for page in pages - NOT_YET for heading, text in sections(page).items() if samples.samples(text)
-    }
+    shown = {(page, heading) for page in pages for heading, text in sections(page).items() if samples.samples(text)}
     assert sorted(shown - compared) == [], "follow these sections with pages.reading, or with samples.comparing"
 
 
