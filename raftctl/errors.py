@@ -230,10 +230,6 @@ class CtlError(Exception):
         """The summary and the reasons on one line."""
         return with_reasons(self.summary, self.reasons)
 
-    @message.setter
-    def message(self, text: str) -> None:
-        self.summary, self.reasons = text, ()
-
     @property
     def hint(self) -> Advice:
         """What to do next. It cannot be replaced; see `add_hint`."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import os
-import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
@@ -20,7 +19,7 @@ from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
-from raftctl.client.interface import ClusterClient, EngineClient
+from raftctl.client.interface import ClusterClient
 from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
@@ -132,7 +131,7 @@ class Session:
         return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
 
     @property
-    def engine(self) -> EngineClient:
+    def engine(self) -> HttpClusterClient:
         """The client of a cluster of raft_engine, for what only that has."""
         return _of_engine(self.client)
 
@@ -211,7 +210,7 @@ class Session:
             self._fall_back_to_plaintext()
         return self._client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
-    def engine_at(self, endpoints: Sequence[str], tls: Tls | None = None) -> EngineClient:
+    def engine_at(self, endpoints: Sequence[str], tls: Tls | None = None) -> HttpClusterClient:
         """Return `client_of` for nodes of raft_engine."""
         return _of_engine(self.client_of(endpoints, tls))
 
@@ -362,9 +361,7 @@ class Session:
         the changes before that request, and whether the hint can be followed now.
         """
         judged = None
-        if self.changes.has_changed:
-            error.summary = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.summary)
-        elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
+        if not self.changes.has_changed and self.seen is not None and error.exit_code is ExitCode.REFUSED:
             judged = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
             error.add_hint(
@@ -377,7 +374,7 @@ class Session:
             self.client.close()
 
 
-def _of_engine(client: ClusterClient) -> EngineClient:
+def _of_engine(client: ClusterClient) -> HttpClusterClient:
     if not isinstance(client, HttpClusterClient):
         raise CtlError("not_supported", "etcd does not support this request", hint=Command("", engine="etcd", help=True))
     return client

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.common.quantities import human_bytes
-from raft_engine.common.text import LOG_ID_PATTERN, printable
+from raft_engine.common.text import printable
 
 Report = dict[str, Any]
 _NAMES_MAX: Final = 5
@@ -36,9 +36,7 @@ def report_lines(report: Report) -> list[str]:
         *_retired(report["retired"]),
         *(_row("note", note) for note in report["notes"]),
     ]
-    return [
-        printable(re.sub(LOG_ID_PATTERN, r"entry \g<index> of term \g<term>", line)) for line in (*lines, *_verdict(report))
-    ]
+    return [printable(line) for line in (*lines, *_verdict(report))]
 
 
 def entry_line(entry: Report) -> str:

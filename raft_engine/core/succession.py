@@ -3,16 +3,13 @@
 Every follower reports its `Fitness` in its answers, so the leader has all the facts. A follower of
 an earlier release reports none, and counts as fit.
 
-Rules:
-1. A voter is ready if it is connected, receives entries, is close enough to catch up within an
-   election timeout, and has not just failed to take over.
-2. A ready voter is preferred to any other. Among the ready ones, the fittest is chosen: a drained
-   or damaged voter takes over only if no other can.
-3. Among equally fit voters, the one with the longest log is chosen.
+A voter is ready if it is connected, receives entries, is close enough to catch up within an election
+timeout, and has not just failed to take over. `common/succession.py` ranks the voters.
 """
 
 from __future__ import annotations
 
+from raft_engine.common.succession import rank
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.state import RaftState
@@ -28,9 +25,12 @@ def best_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progre
     voters = [
         item for item in leader.progress.values() if item.counts and newest.get(item.peer.node_id) == item.peer.incarnation
     ]
-    return max(
+    return min(
         voters,
-        key=lambda item: (item.connected, is_ready(state, item, now), -item.fitness, item.matching, -item.peer.node_id),
+        key=lambda item: (
+            not item.connected,
+            rank(item.peer.node_id, is_ready(state, item, now), item.fitness, -item.matching),
+        ),
         default=None,
     )
 

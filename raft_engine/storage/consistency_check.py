@@ -39,20 +39,20 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
     """
     if found.purged.index > applied.index:
         raise Damaged(
-            f"the log begins after {found.purged}, but the state machine ends at {applied}: a snapshot is missing",
+            f"the log begins after entry {found.purged.index}, but the state machine ends at entry {applied.index}: a snapshot is missing",
             path=path,
             hint=REBUILD_NODE_HINT,
         )
     if found.last.index < applied.index:
         raise Damaged(
-            f"the log ends at {found.last}, before {applied}, which the state machine has applied",
+            f"the log ends at entry {found.last.index}, before entry {applied.index}, which the state machine has applied",
             path=path,
             hint=REBUILD_NODE_HINT,
         )
     if found.purged.index <= applied.index and _id_at(found, applied) != applied:
         raise Damaged(
-            f"the state machine has applied {applied}, but the log has {_id_at(found, applied)} there: "
-            "they do not belong together",
+            f"the state machine has applied entry {applied.index} of term {applied.term}, "
+            f"but the log has term {_id_at(found, applied).term} there: they do not belong together",
             path=path,
             hint=REBUILD_NODE_HINT,
         )

@@ -153,7 +153,7 @@ class KeyWriter:
         except (CtlError, KeyboardInterrupt) as error:
             progress = f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
             if isinstance(error, CtlError):
-                error.message += f"; {progress}"
+                error.summary += f"; {progress}"
                 if error.is_transient:
                     error.add_hint("to finish the rest, repeat the command when the cluster takes writes")
                 elif self.written + self.deleted:

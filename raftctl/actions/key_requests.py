@@ -80,7 +80,7 @@ def pages(
     own.
 
     Args:
-        content: As in `EngineClient.kv_list`.
+        content: As in `HttpClusterClient.kv_list`.
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.

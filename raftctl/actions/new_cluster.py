@@ -17,8 +17,8 @@ from raftctl.actions.survey import survey
 from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
+from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import NoTimeLeftError
-from raftctl.client.interface import EngineClient
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
@@ -141,21 +141,21 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
             return statuses
         for error in errors:
             if error.exit_code is ExitCode.AUTH:
-                raise CtlError(error.code, f"{error.message}; nothing was changed", hint=CREDENTIALS_HINT)
+                raise CtlError(error.code, error.message, unchanged=True, hint=CREDENTIALS_HINT)
             if not may_be_starting(error):
                 raise error
         silent = sorted(members.keys() - statuses.keys())
         where = listed(members[node].management for node in silent)
         if starting.is_over or not session.deadline.again(every_s=0.5):
-            message = f"{node_list(silent, 'does', 'do')} not answer at {where}; nothing was changed"
-            raise CtlError("unreachable", message, hint="start each node with an empty data directory")
+            message = f"{node_list(silent, 'does', 'do')} not answer at {where}"
+            raise CtlError("unreachable", message, unchanged=True, hint="start each node with an empty data directory")
         if not is_noted:
             session.output.note(f"waiting up to {starting.seconds:g} s for {where}")
             is_noted = True
         answers = ask_again(client, answers)
 
 
-def ask_again(client: EngineClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
+def ask_again(client: HttpClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
     """Return the status at each URL, or why there is none; the last answers if the deadline cut the
     poll short.
     """

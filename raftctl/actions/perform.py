@@ -21,7 +21,6 @@ from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
-from raftctl.cluster.wording import in_words
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
@@ -246,7 +245,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
         raise CtlError(
             "not_observed",
             f"the request to {left[0].action.what} was {left[0].how}, but its effect was not observed within {session.timeout_s:g} s: "
-            f"{in_words(left[0].reply.detail) or 'no details'}{f' (last state: {last})' if last else ''}",
+            f"{left[0].reply.detail or 'no details'}{f' (last state: {last})' if last else ''}",
             hint=Advice("the request may still take effect", see("status")),
         )
     session.changes.seen()
@@ -284,8 +283,11 @@ def _result_line(reply: ActionReply) -> str:
 
 def sentence(reply: ActionReply) -> str:
     """Return the result as text, and say so if nothing was changed."""
-    text = _effect_text(reply) or printable(in_words(reply.detail)) or reply.action.replace("_", " ") + " done"
-    return text if reply.changed or "already" in text else f"{text} (nothing to change)"
+    text = _effect_text(reply)
+    if text is None and reply.detail and reply.action != "allow_next_revert":
+        return printable(reply.detail)  # the node says itself if it was so already
+    text = text or printable(reply.detail) or reply.action.replace("_", " ") + " done"
+    return text if reply.changed else f"{text} (nothing to change)"
 
 
 def _effect_text(reply: ActionReply) -> str | None:

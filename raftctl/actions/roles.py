@@ -34,6 +34,14 @@ def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> 
     except CtlError:
         return  # the last poll was cut short, and does not know the nodes
     for node, error in refusals.items():
-        message = f"refused to {what}, and nothing was changed: node {node} says: {error.message}"
+        reasons = [f"node {node} says: {error.message}"]
         hint = f"use credentials with the role {role}; {CREDENTIALS_HINT}"
-        raise CtlError("forbidden", message, hint=hint, rule_ids=["role"], measured={"role": {"threshold": role}})
+        raise CtlError(
+            "forbidden",
+            f"refused to {what}",
+            reasons=reasons,
+            unchanged=True,
+            hint=hint,
+            rule_ids=["role"],
+            measured={"role": {"threshold": role}},
+        )

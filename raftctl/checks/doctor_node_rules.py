@@ -30,7 +30,6 @@ from raftctl.checks.recovery_advice import (
     to_tell,
 )
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
-from raftctl.cluster.node_hints import advice_of_node
 from raftctl.cluster.observation import Absence, NodeReport
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT
@@ -181,7 +180,7 @@ def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     certificate = known_certificates(facts).get(node)
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
         return renewing_of_node(facts, node, certificate)
-    return advice_of_node(why.hint) or Advice(
+    return why.advice or Advice(
         "to see the certificate that it presents", Command("cert show", facts.now.membership.nodes[node].raft)
     )
 

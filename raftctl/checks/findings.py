@@ -106,7 +106,8 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
         return None
     return CtlError(
         "refused",
-        f"refused to {what}, and nothing was changed",
+        f"refused to {what}",
+        unchanged=True,
         reasons=[str(item) for item in failed],
         hint=_hints(failed),
         rule_ids=[item.rule for item in failed],

@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.common.limits import BULK_RESERVE_BYTES, LAG_MAX
+from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
@@ -15,7 +16,6 @@ from raftctl.cluster.majority import majority
 from raftctl.cluster.models import KeyValueCounts, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
-from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
 
 _ROW_BYTES: Final = 10

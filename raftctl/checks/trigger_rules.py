@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raft_engine.common.limits import LAG_MAX
+from raft_engine.common.succession import rank
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.member_rules import no_other_recovering
@@ -43,13 +44,11 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     has the least lag.
     """
 
-    def rank(node: int) -> tuple[bool, bool, bool, int, int]:
-        status, replication = observed.status(node), observed.replication(node)
-        lags = replication is not None and (replication.state != Flow.REPLICATE or replication.lag > LAG_MAX)
-        is_drained = status is not None and not status.runtime_config.enable_elect
-        return lags, status is not None and status.is_damaged, is_drained, observed.lag(node) or 0, node
+    def order(node: int) -> tuple[object, ...]:
+        status, is_ready = observed.status(node), observed.replication(node) is None or observed.has_caught_up(node, LAG_MAX)
+        return rank(node, is_ready, status.fitness if status is not None else 0, observed.lag(node) or 0)
 
-    return min(voters, key=rank)
+    return min(voters, key=order)
 
 
 def transfer_rules(observed: Observation, to: int) -> list[Finding]:

@@ -66,7 +66,7 @@ Rows = list[tuple[str, str]]
 
 
 class Command(TyperCommand):
-    """A command whose own options come first."""
+    """A command whose help shows only its own options."""
 
     def get_short_help_str(self, limit: int = _SHORT_HELP) -> str:
         return super().get_short_help_str(limit)

@@ -1,4 +1,4 @@
-"""`EngineClient` over the HTTP management endpoint: requests, and the paths of the API.
+"""The client of raft_engine: the requests and paths of its HTTP API.
 
 A node that answers 421 names the leader. The client follows it once, and only to an address from
 the configured endpoints or their membership, so that no request and no token goes to a foreign
@@ -61,7 +61,7 @@ _DISK_WAIT_S: Final = 5.0
 
 
 class HttpClusterClient:
-    """See `EngineClient`. Not thread-safe."""
+    """A `ClusterClient`, with the requests that only raft_engine has. It is not thread-safe."""
 
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         self._http = http
@@ -95,16 +95,20 @@ class HttpClusterClient:
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
+        """Return the refusal of each node that denies the caller this role. It only reads."""
         replies = self._get_each(nodes, _READ_THAT_NEEDS[role], bytes)
         return {node: one for node, one in replies.items() if isinstance(one, CtlError) and one.code == "forbidden"}
 
     def audit_lines(self, nodes: Sequence[int]) -> Mapping[int, models.AuditLines | CtlError]:
+        """Return the end of the audit log of each node, or its error."""
         return self._get_each(nodes, "/v1/history?limit=10000", models.AuditLines)
 
     def retired(self, nodes: Sequence[int]) -> Mapping[int, models.RetiredList | CtlError]:
+        """Return the directories with retired data of each node, or its error."""
         return self._get_each(nodes, "/v1/node/retired", models.RetiredList)
 
     def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
+        """Return the text that Prometheus reads of each node, or its error."""
         return self._get_each(nodes, "/metrics", bytes)
 
     def _get_each(
@@ -120,6 +124,7 @@ class HttpClusterClient:
         return {node: _or_error(reply, kind, urls[node]) for node, reply in ask_each(ask, nodes).items()}
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
+        """Return the status at each URL, of whichever cluster, or why there is none."""
         return self._nodes.statuses_at(urls)
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
@@ -164,6 +169,7 @@ class HttpClusterClient:
     # -- members -----------------------------------------------------------------------------------
 
     def add_learner(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
+        """Returns when the learner has caught up, or after `wait_s`."""
         body = {"id": node, "raft": address.raft, "management": address.management}
         return self._act(None, "/v1/membership/learners", body, expect, wait_s)
 
@@ -182,6 +188,7 @@ class HttpClusterClient:
     # -- changes -----------------------------------------------------------------------------------
 
     def init(self, members: Mapping[int, Address], *, wait_s: float) -> models.ActionReply:
+        """Form the cluster, through the first endpoint that is a member."""
         body = {"members": {str(node_id): msgspec.to_builtins(address) for node_id, address in members.items()}}
         path = f"/v1/init?wait={_duration(wait_s)}"
         places = {host_and_port(address.management) for address in members.values()}
@@ -212,6 +219,9 @@ class HttpClusterClient:
     def wipe(
         self, node: int, *, cluster: str, recover_until: LogId, reason: str, expect_run: EngineRun | None
     ) -> models.WipeReply:
+        """`expect_run`: the wipe is refused if the engine has run since, as no barrier covers what
+        it acknowledged then.
+        """
         body: dict[str, object] = {
             "confirm_node": node,
             "confirm_cluster": cluster,
@@ -223,10 +233,12 @@ class HttpClusterClient:
         return self._call(node, "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
 
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
+        """Undo a wipe, as long as the node has not received new entries."""
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
         return self._call(node, "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S)
 
     def retire(self, node: int, *, cluster: str, incarnation: str) -> models.ActionReply:
+        """Have a node set its whole data directory aside and start empty, if it still has this incarnation."""
         body = {"confirm_node": node, "confirm_cluster": cluster, "incarnation": incarnation}
         return self._call(node, "POST", "/v1/node/retire", models.ActionReply, body, wait_s=_DISK_WAIT_S)
 
@@ -237,6 +249,7 @@ class HttpClusterClient:
     # -- backups -----------------------------------------------------------------------------------
 
     def begin_backup(self, node: int, *, stale: bool, wait_s: float, skip_damaged: bool = False) -> models.BackupReply:
+        """Have a node make a backup. `stale`: without asking a quorum. `skip_damaged`: of its intact keys."""
         query, body = f"?wait={_duration(wait_s)}", {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
         try:
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
@@ -246,6 +259,11 @@ class HttpClusterClient:
         return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> models.BackupPart:
+        """Return at most `count` bytes from `begin`.
+
+        Raises:
+            CtlError: `timed_out`: it is still being made.
+        """
         url = self._nodes.url_of(node)
         path = f"/v1/backup/{_escaped(backup_id.encode())}?wait={_duration(wait_s)}"
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
@@ -260,12 +278,16 @@ class HttpClusterClient:
         return models.BackupPart(reply.body, int(size), sha256)
 
     def drop_backup(self, node: int, backup_id: str) -> models.ActionReply:
+        """Let the node give back the space of a backup."""
         path = f"/v1/backup/{_escaped(backup_id.encode())}"
         return self._call(node, "DELETE", path, models.ActionReply, {})
 
     def begin_with_backup(
         self, node: int, *, checksum: bytes, size_bytes: int, offset: int, data: bytes, wait_s: float
     ) -> models.NewClusterReply:
+        """Send a part of a backup to an empty node; with the last one it begins a new cluster.
+        `checksum`: end of the file.
+        """
         body = {"checksum": checksum, "size_bytes": size_bytes, "offset": offset, "data": data}
         return self._call(node, "PUT", "/v1/new-cluster", models.NewClusterReply, body, wait_s=wait_s)
 
@@ -282,6 +304,11 @@ class HttpClusterClient:
         return decoded(self._try_nodes("DELETE", f"/v1/kv/{_escaped(key)}", None, headers), models.WriteReply, "the leader")
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> models.WriteReply:
+        """Do all operations in one entry, or none.
+
+        Raises:
+            CtlError: `precondition_failed`; `key` says whose check failed.
+        """
         headers = {**_JSON, "idempotency-key": request_id}
         body = msgspec.json.encode({"ops": operations})
         return decoded(self._try_nodes("POST", "/v1/kv", body, headers), models.WriteReply, "the leader")
@@ -292,6 +319,7 @@ class HttpClusterClient:
         return models.Value(reply.body, int(reply.headers.get("etag", "0").removeprefix("W/").strip('"') or 0))
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
+        """Return a page of keys. `content`: `rows`, `revisions` (rows without values), `keys` or `count`."""
         path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
         if self._gets_packed:
             reply = self._try_nodes("GET", f"{path}&limit={limit}&packed={content}")

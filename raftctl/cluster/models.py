@@ -227,6 +227,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     runtime_config: RuntimeConfig = RuntimeConfig()
     alarms: tuple[Alarm, ...] = ()
     excluded: str | None = None
+    out_of_service: str | None = None
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None
@@ -281,6 +282,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def is_damaged(self) -> bool:
         """It has found damage in its store, and sends its data to nobody."""
         return any(alarm.code == "state_damaged" for alarm in self.alarms)
+
+    @property
+    def fitness(self) -> int:
+        """How well the node could lead, in the order of the engine's `Fitness`: a lower number is better."""
+        return 3 if self.out_of_service else 2 if self.is_damaged else int(not self.runtime_config.enable_elect)
 
     @property
     def engine_run(self) -> EngineRun:

@@ -33,11 +33,6 @@ class Hinted(msgspec.Struct, frozen=True, kw_only=True):
         return Advice(*(Step(text, _command(words) if words else None) for text, words in sent))
 
 
-def advice_of_node(hint: str) -> Advice:
-    """Return the steps of a hint that has only text."""
-    return Hinted(hint=hint).advice
-
-
 def _command(words: Sequence[str]) -> Command:
     """Return the command of an argument list in which the options come last."""
     if words[0] not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):

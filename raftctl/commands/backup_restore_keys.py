@@ -93,8 +93,10 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         cluster = observed.cluster
         session.check_name(cluster)
         if backup.about.cluster != cluster and session.flags.confirm is None:
-            message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}; nothing was changed"
-            raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
+            message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}"
+            raise CtlError(
+                "confirmation_mismatch", message, unchanged=True, hint=f"if that is intended, add --confirm {cluster}"
+            )
         history = history_of(backup.about, observed.of_members, replays=request.after is not None)
         return Planner(session, backup, request, history).plan(cluster, changes)
 

@@ -141,7 +141,8 @@ def import_context(
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
             raise CtlError(
                 "refused",
-                f"context {name} already exists, and was not imported from a file of this cluster; nothing was changed",
+                f"context {name} already exists, and was not imported from a file of this cluster",
+                unchanged=True,
                 hint=hint,
             )
         if session.flags.dry_run:

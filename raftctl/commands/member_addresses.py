@@ -15,7 +15,7 @@ import msgspec
 from raft_engine.common.tls import with_https
 from raftctl.actions.new_cluster import ask_again, may_be_starting
 from raftctl.advice import Advice
-from raftctl.client.interface import EngineClient
+from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import endpoint_url, with_port
 from raftctl.deadline import STARTED_WITHIN_S
@@ -130,7 +130,7 @@ def _members_of_context(session: Session) -> list[NodeStatus]:
     return [status for status in answers.values() if isinstance(status, NodeStatus)]
 
 
-def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatus:
+def _await_status(session: Session, client: HttpClusterClient, url: str) -> NodeStatus:
     """Return the status of a node, and wait a while if the node may still be starting.
 
     Raises:

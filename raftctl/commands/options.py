@@ -144,31 +144,12 @@ def _common(
     progress: Annotated[
         bool, typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON.")
     ] = False,
-) -> Flags:
-    return Flags(
-        context=context,
-        endpoint=endpoint or [],
-        output=output,
-        request_timeout=request_timeout,
-        timeout=timeout,
-        yes=yes,
-        confirm=confirm,
-        no_input=no_input,
-        dry_run=dry_run,
-        override=override or [],
-        reason=reason,
-        token_file=token_file,
-        cacert=cacert,
-        cert=cert,
-        key=tls_key,
-        engine=engine,
-        user=user,
-        password_file=password_file,
-        color=color,
-        quiet=quiet,
-        verbose=verbose,
-        progress=progress,
-    )
+) -> None:
+    """Declare the common options. Each is a field of `Flags`."""
+
+
+def _flags(*, tls_key: Path | None, **options: Any) -> Flags:
+    return Flags(key=tls_key, **{name: value for name, value in options.items() if value is not None})
 
 
 def _in_global_panel(parameter: inspect.Parameter) -> inspect.Parameter:
@@ -195,7 +176,7 @@ def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callab
     """Return the callback of the program itself, which has the common options and `--version`."""
 
     def callback(typer_context: typer.Context, *, version: bool, **options: Any) -> None:
-        function(typer_context, _common(**options), version)
+        function(typer_context, _flags(**options), version)
 
     return _with_signature(callback, [_CONTEXT, _VERSION, *_COMMON], function)
 
@@ -210,7 +191,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     def command(typer_context: typer.Context, **options: Any) -> None:
         common = {name: options.pop(name) for name in COMMON_NAMES}
         run: Invocation = typer_context.find_root().obj
-        run.begin(_common(**common))
+        run.begin(_flags(**common))
         other = options.pop(_OTHER_FORM, None)
         if other and other != options[nodes[0].name]:
             raise usage("the node is named twice", "give it either as NODE or with --node")

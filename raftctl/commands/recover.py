@@ -108,7 +108,8 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
         ):
             raise CtlError(
                 "refused",
-                f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out; nothing was changed",
+                f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out",
+                unchanged=True,
                 hint=Advice(
                     f"the node was started after its report was made, so {plan_file} is out of date",
                     TO_REPORT,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sysconfig
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -97,6 +98,12 @@ def _load(session: Session, file: str) -> tuple[Path, str, RunbookFile]:
         and _exists(known := _directory() / f"{file}.toml")
     ):
         path = known
+    elif (
+        file.startswith("examples/")
+        and not _exists(path)
+        and _exists(installed := Path(sysconfig.get_path("data"), "share/raftctl", file))
+    ):
+        path = installed  # the example in the help also works outside a clone
     text = read_text(path)
     book = parse(text, str(path))
     for warning in warnings_of(book, text, str(path)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import NodeReport
-from raftctl.cluster.wording import in_words
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session, no_answer_error
 
@@ -14,8 +13,10 @@ def list_snapshots(session: Session) -> None:
     observed = session.client.observe()
     items = [_item(node) for node in observed.nodes]
     rows: list[list[Cell | str]] = []
-    for item in items:
-        shown = [in_words(_shown(item[name])) for name in ("last_log_id", "entries_since", "log_begins", "state_bytes")]
+    for node, item in zip(observed.nodes, items, strict=True):
+        shown = map(
+            _shown, (node.status and node.status.snapshot, item["entries_since"], item["log_begins"], item["state_bytes"])
+        )
         note = Cell(str(item["error"]), Tone.BAD) if item["error"] else "in progress" if item["building"] else ""
         rows.append([_shown(item["node"]), *shown, note])
     columns = [Column("NODE", right=True), Column("SNAPSHOT"), Column("ENTRIES SINCE", right=True)]

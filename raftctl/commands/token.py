@@ -173,8 +173,10 @@ def revoke(
         lines = folder.tokens(must_exist=True)
         owners = {line.name for line in lines}
         if missing := [name for name in names if name not in owners | {line.id for line in lines}]:
-            message = f"{folder.tokens_file} has no token of {printable(listed(missing))}; nothing was changed"
-            raise CtlError("not_found_here", message, hint=Advice("see", folder.command(Command("token list"))))
+            message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
+            raise CtlError(
+                "not_found_here", message, unchanged=True, hint=Advice("see", folder.command(Command("token list")))
+            )
         gone = [line for line in lines if line.name in names or line.id in {*names} - owners]
         left = [line for line in lines if line not in gone]
         by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]

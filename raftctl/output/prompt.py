@@ -36,7 +36,8 @@ def check_name(settings: Settings, cluster: str) -> None:
     if named is not None and named != cluster:
         raise CtlError(
             "confirmation_mismatch",
-            f"--confirm names {named!r}, but this is cluster {cluster!r}; nothing was done",
+            f"--confirm names {named!r}, but this is cluster {cluster!r}",
+            unchanged=True,
             hint="check that you have chosen the right context",
         )
 
@@ -59,12 +60,12 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
         raise CtlError("confirmation_needed", f"confirmation is needed to {action}, {why}", hint=f"add {' '.join(missing)}")
     question = f"{action[:1].upper()}{action[1:]}?"
     if not needs_name and _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
-        raise CtlError("declined", "nothing was done")
+        raise CtlError("declined", "not confirmed", unchanged=True)
     if (
         needs_name
         and _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster
     ):
-        raise CtlError("declined", "that is not the name of the cluster; nothing was done")
+        raise CtlError("declined", "that is not the name of the cluster", unchanged=True)
 
 
 def _answer(output: Output, prompt: str) -> str:

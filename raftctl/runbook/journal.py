@@ -233,7 +233,7 @@ class RunFile(msgspec.Struct, frozen=True):
             )
         if not self.records:
             raise CtlError(
-                "not_found_here", f"{self.path} is empty: the run ended before its first step, and nothing was changed"
+                "not_found_here", f"{self.path} is empty: the run ended before its first step, so it changed nothing"
             )
 
 
@@ -279,9 +279,11 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
     return restated(error, error.code, error.message, Advice(hint, error.hint.under("otherwise")))
 
 
-def restated(error: CtlError, code: str, message: str, hint: Advice | None = None) -> CtlError:
+def restated(error: CtlError, code: str, message: str, hint: Advice | None = None, *, unchanged: bool = False) -> CtlError:
     """Return an error with the failed rules and the measurements of another one, and by default with its hint."""
-    return CtlError(code, message, hint=hint or error.hint, rule_ids=error.rule_ids, measured=error.measured)
+    return CtlError(
+        code, message, unchanged=unchanged, hint=hint or error.hint, rule_ids=error.rule_ids, measured=error.measured
+    )
 
 
 def either(words: str, commands: Sequence[Command]) -> Advice:

@@ -215,8 +215,8 @@ class ClusterLock:
                 return
             if self._finishes is not None:
                 if held is None or held.holder != self._finishes:
-                    message = f"run {printable(self._finishes.run)} has made progress since the plan was made, so nothing was changed"
-                    raise CtlError("locked", message, hint=see("status"), rule_ids=["no-lock"])
+                    message = f"run {printable(self._finishes.run)} has made progress since the plan was made"
+                    raise CtlError("locked", message, unchanged=True, hint=see("status"), rule_ids=["no-lock"])
             elif held is not None and not force and not self._may_replace(held, resuming=resuming):
                 raise self._locked(held)
             if self._put(held.revision if held is not None else None):

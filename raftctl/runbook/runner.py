@@ -187,7 +187,7 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             _take_lock(session, lock, observed, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
             lock.release_leftover()
-            ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted; nothing was changed")
+            ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted", unchanged=True)
             raise run.ended(ended) from trouble
         if not lock.is_held:
             run.note(
@@ -358,7 +358,7 @@ def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     if not session.output.for_people or session.flags.quiet:
         return error
     failed = f"{by_count(len(error.rule_ids), 'the check', 'the checks')} {listed(error.rule_ids)} failed"
-    return restated(error, error.code, f"refused to {plan.what}, and nothing was changed: {failed}")
+    return restated(error, error.code, f"refused to {plan.what}: {failed}", unchanged=True)
 
 
 def _lock_type(runbook: Runbook) -> type[ClusterLock]:
@@ -397,8 +397,8 @@ def _try_tools(runbook: Runbook, run: Run) -> None:
         except CtlError as error:
             if error.exit_code is not ExitCode.ATTENTION:
                 raise
-            message = f"the step '{step.title}' would fail, so nothing was changed: {error.message}"
-            raise CtlError("refused", message, hint=error.hint, rule_ids=["tools-work"]) from error
+            message = f"the step '{step.title}' would fail: {error.message}"
+            raise CtlError("refused", message, unchanged=True, hint=error.hint, rule_ids=["tools-work"]) from error
 
 
 def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
@@ -597,7 +597,7 @@ def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile
     elif file.outcome == _FINISHED_ELSEWHERE and not undo:
         _show_unchanged(session, runbook, str(file.began.get("cluster")), file.run_id, message)
     elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
-        raise CtlError("refused", f"{message}; nothing was done", hint=see("doctor"), rule_ids=["run-open"])
+        raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
     elif undo and file.outcome != "done":
         _show_undone(
             session, journal, f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
@@ -640,7 +640,8 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
         raise CtlError(
             "refused",
             f"run {file.run_id} belongs to cluster {wanted!r}, but this is "
-            f"{'another cluster of that name' if observed.cluster == wanted else repr(observed.cluster)}; nothing was done",
+            f"{'another cluster of that name' if observed.cluster == wanted else repr(observed.cluster)}",
+            unchanged=True,
             hint=f"choose the run's cluster with -c NAME, or -e {' -e '.join(file.began.get('endpoints', []))}",
             rule_ids=["same-cluster"],
         )
@@ -655,9 +656,9 @@ def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
     """
     begun, known = file.began.get("steps"), [step.name for step in runbook.steps(run)]
     if begun != known:
-        message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}; nothing was done"
+        message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}"
         hint = f"use the version of raftctl that started it: {file.began.get('version')}"
-        raise CtlError("journal_damaged", message, hint=hint)
+        raise CtlError("journal_damaged", message, unchanged=True, hint=hint)
 
 
 def _why_undone(file: RunFile) -> str:

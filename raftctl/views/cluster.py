@@ -271,7 +271,9 @@ def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
     raw: Any = node.raw
     if node.status is None or not node.status.alarms or raw is None:
         return node.raw
-    alarms = [sent | {"hint": alarm.advice} for sent, alarm in zip(raw["alarms"], node.status.alarms, strict=True)]
+    # `hint_commands` takes the place of `hint_steps`, whose commands lack the options of the cluster
+    sent = [{name: value for name, value in one.items() if name != "hint_steps"} for one in raw["alarms"]]
+    alarms = [one | {"hint": alarm.advice} for one, alarm in zip(sent, node.status.alarms, strict=True)]
     return {**raw, "alarms": alarms}
 
 

@@ -11,10 +11,11 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.wording import voter_sets
 from raftctl.checks.health import health_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import NodeReport, Observation
-from raftctl.cluster.wording import replication_state, voter_sets
+from raftctl.cluster.wording import replication_state
 from raftctl.views.cluster import note_of
 
 HISTORY: Final = 60

@@ -13,7 +13,7 @@ import sys
 import pytest
 
 from raft_engine.__main__ import main
-from raft_engine.commands.text import entry_line, report_lines
+from raft_engine.commands.text import entry_line
 from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
@@ -327,11 +327,6 @@ def test_a_terminal_shows_a_progress_bar(monkeypatch):
     with ProgressBar(quiet=False, color=False, title="verifying") as bar:
         bar.update(1024**3, 4 * 1024**3, "bytes")
     assert "25 % 1.0 GiB of 4.0 GiB" in terminal.getvalue()
-
-
-def test_a_message_has_no_notation_but_a_file_keeps_its_name(directory, capsys):
-    report = inspected(capsys, directory) | {"notes": ["snapshots/T1-N1.5-000004d2.snap ends before T2-N1.51"]}
-    assert "note           snapshots/T1-N1.5-000004d2.snap ends before entry 51 of term 2" in report_lines(report)
 
 
 def test_a_membership_is_listed_in_words():

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shlex
+import shutil
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from hypothesis import strategies as st
 
 from raftctl.advice import URL, Advice, Command, EngineCommand, Labelled, see
 from raftctl.cluster.node_hints import Hinted
+from raftctl.command_table import COMMANDS
 from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded_step
@@ -196,3 +199,18 @@ def test_a_hint_is_added_to_and_never_replaced():
     assert str(error.hint) == "use another token; then repeat the command"
     with pytest.raises(AttributeError):
         error.hint = Advice("repeat the command")
+
+
+@pytest.mark.parametrize(
+    "unfit", [{"out_of_service": "its data is not verified"}, {"runtime_config": {"enable_elect": False}}]
+)
+def test_raftctl_prefers_the_successor_that_the_engine_would(cluster, raftctl, unfit):
+    cluster.nodes[2].update(unfit)
+    assert "to node 3" in raftctl("transfer-leader --dry-run").out
+
+
+def test_the_example_runbook_of_the_help_is_found_outside_a_clone(raftctl, tmp_path, monkeypatch):
+    shutil.copytree(Path(__file__).parents[2] / "examples/runbooks", tmp_path / "share/raftctl/examples/runbooks")
+    monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    assert "is valid" in raftctl(f"runbook validate {COMMANDS['runbook validate'].example}").out

@@ -244,7 +244,7 @@ def test_a_switch_among_the_variables_can_be_off(cluster, raftctl, monkeypatch, 
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: "n\n"))
     monkeypatch.setattr("sys.stderr.isatty", lambda: True, raising=False)
     stderr = raftctl("transfer-leader --to 2", code=20 if asks else 2).err
-    assert ("nothing was done" in stderr) is asks
+    assert ("not confirmed" in stderr) is asks
 
 
 # -- secrets ---------------------------------------------------------------------------------------

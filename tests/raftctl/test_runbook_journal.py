@@ -146,7 +146,7 @@ def test_a_disk_that_is_full_stops_the_run(monkeypatch: pytest.MonkeyPatch):
 def test_a_run_that_ended_before_its_first_record_did_nothing():
     journal = Journal.begin("test")
     journal.close()
-    with pytest.raises(CtlError, match="nothing was changed"):
+    with pytest.raises(CtlError, match="changed nothing"):
         Journal.reopen(journal.run_id)
 
 

@@ -271,7 +271,7 @@ def test_a_state_machine_ahead_of_the_log_is_found(directory):
     ahead = {"applied": {"term": 1, "node_id": 1, "index": 51}}
     report = describe(directory, state_machine=(ahead, []))
     assert kinds(report) == [("log", "lost_entries")]
-    assert "before T1-N1.51, which the state machine has applied" in report["problems"][0]["message"]
+    assert "before entry 51, which the state machine has applied" in report["problems"][0]["message"]
     assert describe(directory, state_machine=({"applied": {"term": 1, "node_id": 1, "index": 50}}, []))["problems"] == []
 
 

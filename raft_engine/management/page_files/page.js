@@ -252,7 +252,8 @@ const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replac
 
 function alarmItem({ title, from, node, code, detail, hint, hint_steps }) {
   const item = element("li");
-  item.append(element("strong", title ?? `Node ${from}: ${code}`), element("div", node && String(node) !== from ? `node ${node}: ${detail}` : detail));
+  const about = node && String(node) !== from ? `Node ${node}: ${code} (reported by node ${from})` : `Node ${from}: ${code}`;
+  item.append(element("strong", title ?? about), element("div", detail));
   const steps = hint_steps ?? (hint ? [step(hint)] : []); // a node before 0.4.0 sends only text
   if (steps.length) item.append(element("div", "What to do:", "quiet"));
   for (const { text, command } of steps) {

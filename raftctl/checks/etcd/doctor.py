@@ -171,7 +171,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
                 "corrupt": _to_rebuild(facts.etcd.differing),
                 LEFTOVER_ALARM: Advice(Command("alarm clear")),
             }
-            fix = fixes.get(alarm.code, alarm.hint)
+            fix = fixes.get(alarm.code, alarm.advice)
             evidence = f"{alarm.code}: {alarm.detail}"
             yield Diagnosis(severity=Severity.BAD, node=alarm.node, evidence=evidence, fix=fix)
 

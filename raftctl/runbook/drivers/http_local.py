@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from raftctl.client.interface import EngineClient
+from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox
@@ -26,7 +26,7 @@ class HttpDriver:
 
     def __init__(
         self,
-        client: EngineClient,
+        client: HttpClusterClient,
         node: int,
         cluster: str,
         poll: Poll,
@@ -122,7 +122,7 @@ class LocalDriver:
     undoes_wipes = True
     names_retired = True
 
-    def __init__(self, sandbox: Path, client: EngineClient, node: int, poll: Poll) -> None:
+    def __init__(self, sandbox: Path, client: HttpClusterClient, node: int, poll: Poll) -> None:
         self._sandbox = Sandbox.load(sandbox)
         self._client = client
         self._node = node
