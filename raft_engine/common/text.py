@@ -13,8 +13,6 @@ from typing import Any, Final
 
 BYTES_MAX: Final = 1024 * 1024
 """The settings of a large cluster need a hundredth of this size. Parsing 100 MB would take half a minute."""
-LOG_ID_PATTERN: Final = r"(?<![\w/])(?<!-until )T(?P<term>\d+)-N\d+\.(?P<index>\d+)(?![\w-])"
-"""Matches `T4-N2.238` in a sentence, but not in a file name or as the value of `--recover-until`."""
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one

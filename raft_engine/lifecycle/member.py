@@ -35,7 +35,7 @@ from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
-from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
+from raft_engine.storage.identity import DirectoryGoneError, Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
@@ -104,6 +104,8 @@ class Member:
         """The last metrics of a stopped engine."""
         self.failure: str | None = None
         """Why the engine failed."""
+        self.is_directory_gone = False
+        """Whether it failed because the data directory was moved or removed."""
         self.engine_starts = 0
         """The number of engine starts in this process."""
         self.data_dir = data_dir
@@ -362,7 +364,7 @@ class Member:
         raft.owns(self._close_stores)
         self.raft = raft
         self.engine_starts += 1
-        self.failure = None
+        self.failure, self.is_directory_gone = None, False
         self._started(raft)
         self._run(self._watch(raft))
         self._run(self._watch_directory(raft))
@@ -429,6 +431,7 @@ class Member:
             while not (await asyncio.wait([over], timeout=DIRECTORY_LOOK_S))[0]:
                 await asyncio.to_thread(self.data_dir.check_in_place)
         except RaftError as error:
+            self.is_directory_gone = isinstance(error, DirectoryGoneError)
             raft.fail(error)
         finally:
             over.cancel()
@@ -557,7 +560,7 @@ class Member:
             try:
                 await self._start()
             except (RaftError, OSError) as error:
-                self.failure = str(error)
+                self.failure, self.is_directory_gone = str(error), isinstance(error, DirectoryGoneError)
                 logger.critical("the engine could not start after the cluster was formed: %s", error)
 
     async def _restarted(self) -> None:

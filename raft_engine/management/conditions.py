@@ -86,7 +86,7 @@ def check_untagged(fields: Fields, method: str) -> None:
         return
     is_for_absent = wanted.if_none_match is not None and wanted.if_none_match.is_any and method not in {"GET", "HEAD"}
     if is_for_absent or not wanted.match(b""):
-        detail = "this resource has no entity tag; nothing was changed"
+        detail = "this resource has no entity tag"
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, hint="use `expect` for conditions")
 
 

@@ -121,6 +121,10 @@ class NodeControl(Protocol):
         """Why the engine failed; None: it did not."""
 
     @property
+    def fatal_code(self) -> str:
+        """The kind of that failure: `directory_gone` or `engine_failed`."""
+
+    @property
     def alarms(self) -> tuple[Alarm, ...]:
         """The alarms of the node. The engine's alarms are in its metrics."""
 

@@ -14,7 +14,6 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
-from raft_engine.storage.recovery_hints import DIRECTORY_GONE
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
 from raft_engine.types.hints import steps_of
@@ -127,7 +126,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         alarms=[_alarm_body(alarm) for alarm in alarms],
         excluded=exclusion(alarm.code for alarm in alarms),
         fatal=node.fatal or metrics.fatal,
-        fatal_code=_fatal_code(node.fatal or metrics.fatal),
+        fatal_code=node.fatal_code if node.fatal or metrics.fatal else None,
         free_bytes=node.free_bytes(),
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
         run=_run_body(counts, node.cluster_id),
@@ -183,12 +182,6 @@ def _certificate_body(certificate: Certificate) -> schema.CertificateBody:
         not_after=utc(certificate.not_after),
         fingerprint=certificate.fingerprint,
     )
-
-
-def _fatal_code(fatal: str | None) -> str | None:
-    if fatal is None:
-        return None
-    return "directory_gone" if DIRECTORY_GONE in fatal else "engine_failed"
 
 
 def runtime_config_body(flags: RuntimeFlags) -> schema.RuntimeConfigBody:

@@ -405,6 +405,10 @@ class Node:
         return raft.fatal if raft is not None else self.member.failure
 
     @property
+    def fatal_code(self) -> str:
+        return "directory_gone" if self.member.is_directory_gone else "engine_failed"
+
+    @property
     def alarms(self) -> tuple[Alarm, ...]:
         own = (
             *self.config.alarms,

@@ -21,7 +21,7 @@ from raft_engine.errors import Damaged, DirectoryLocked, StorageFailed, WrongDir
 from raft_engine.storage import checksummed_json
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
-from raft_engine.storage.recovery_hints import DIRECTORY_GONE, NEW_INCARNATION_HINT
+from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, Incarnation, NodeId
@@ -206,6 +206,10 @@ def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: No
         )
 
 
+class DirectoryGoneError(StorageFailed):
+    """The data directory is no longer at its path."""
+
+
 class DirectoryLock:
     """Locks a data directory for this process. The kernel releases the lock when the process ends,
     in any way.
@@ -245,8 +249,9 @@ class DirectoryLock:
             OSError: The disk does not answer.
         """
         if not self._files.is_still_at(self._descriptor, self._path):
-            raise StorageFailed(
-                f"the data directory {DIRECTORY_GONE} while the node ran ({self._path.parent}): data written now would be lost",
+            raise DirectoryGoneError(
+                f"the data directory was moved, removed or replaced while the node ran ({self._path.parent}): "
+                "data written now would be lost",
                 hint=Hint(
                     "restore the directory and start the node",
                     "if the directory is lost, start the node with an empty one",

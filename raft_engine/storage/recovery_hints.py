@@ -11,9 +11,6 @@ from typing import Final
 
 from raft_engine.types.hints import Hint, run
 
-DIRECTORY_GONE: Final = "was moved, removed or replaced"
-"""Describes a data directory that disappeared while the node ran. The endpoint derives an error
-code from this text."""
 _OTHER_WAYS: Final = Hint(
     "or restore the whole directory as it was when the node stopped", run("if a majority is lost", "raftctl recover plan")
 )

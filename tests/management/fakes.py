@@ -253,6 +253,7 @@ class FakeNode:
         self.raft: FakeRaft | None = FakeRaft(self.store)
         self.last_metrics: RaftMetrics | None = None
         self.fatal: str | None = None
+        self.fatal_code = "engine_failed"
         self.alarms = ()
         self.calls = []
         self.failure: Exception | None = None

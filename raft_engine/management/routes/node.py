@@ -71,7 +71,7 @@ async def retire(call: Call) -> Reply:
         context.check_expectation(body.expect)
         if node.incarnation == body.incarnation:
             if node.raft is not None and metrics_of(node).leader == node.node_id:
-                raise ProblemError("is_leader", f"node {node.node_id} leads, so its data is in use; nothing was changed")
+                raise ProblemError("is_leader", f"node {node.node_id} leads, so its data is in use")
             retired = await node.retire()
     detail = f"the old data is kept in {retired}" if retired else "the node has another incarnation already"
     return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
@@ -110,7 +110,7 @@ async def _retired(context: Context) -> list[schema.RetiredBody]:
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
     node = context.node
     if node_id != node.node_id or cluster_name != node.cluster:
-        detail = f"this is node {node.node_id} of cluster {node.cluster!r}; nothing was changed"
+        detail = f"this is node {node.node_id} of cluster {node.cluster!r}"
         raise ProblemError("confirmation_mismatch", detail, hint="check the address of the request")
 
 
