@@ -26,6 +26,8 @@ OF_OTHERS = {
     "raft_engine/kv/extension.py": "SQLite",
 }
 """The files that search messages, and whose messages these are."""
+SIMULATOR = "raft_engine/testing/"
+"""Its failure reports are drawn from the text of its own trace."""
 
 
 def is_message(node, names):
@@ -70,8 +72,8 @@ def searches(source):
 
 def test_no_code_searches_a_message_of_our_own():
     paths = [path for package in ("raftctl", "raft_engine") for path in sorted((ROOT / package).rglob("*.py"))]
-    found = {path.relative_to(ROOT).as_posix(): searches(path.read_text("utf-8")) for path in paths}
-    assert {name: lines for name, lines in found.items() if lines and name not in OF_OTHERS} == {}
+    names = [name for path in paths if not (name := path.relative_to(ROOT).as_posix()).startswith((SIMULATOR, *OF_OTHERS))]
+    assert {name: lines for name in names if (lines := searches((ROOT / name).read_text("utf-8")))} == {}
 
 
 def test_only_the_output_says_that_nothing_was_changed():
