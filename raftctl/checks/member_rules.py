@@ -116,7 +116,7 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
-    leader, required = observed.leader, "a leader that can send all data"
+    leader, required = observed.leader, "a leader with all data"
     if leader is None:
         return finding("snapshot-or-log", False, "no node leads", required)
     others = [observed.status(node) for node in observed.membership.voters if node != target]
