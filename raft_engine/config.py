@@ -200,7 +200,7 @@ _LEAST: Final[Mapping[str, int]] = {
 }
 
 MOST: Final[Mapping[str, tuple[int, str]]] = {
-    "replication_linger_ms": (100, "a write waits this long when a follower stalls"),
+    "replication_linger_ms": (100, "a write would wait this long when a follower stalls"),
     "busy_poll_us": (BUSY_POLL_US_MAX, "polling for longer only wastes CPU time"),
 }
 """The maximum, and its reason."""
@@ -243,18 +243,18 @@ def _in_toml(value: object) -> str:
 
 OTHER_NAMES: Final[Mapping[str, str]] = {
     "cluster_name": "use the key `cluster` at the top of node.toml",
-    "election_timeout_min": "durations carry their unit: raft.election_timeout_min_ms",
-    "election_timeout_max": "durations carry their unit: raft.election_timeout_max_ms",
-    "heartbeat_interval": "durations carry their unit: raft.heartbeat_interval_ms",
-    "heartbeat_min_interval": "durations carry their unit: raft.heartbeat_min_interval_ms",
-    "install_snapshot_timeout": "durations carry their unit: raft.install_snapshot_timeout_ms",
+    "election_timeout_min": "the name of a duration includes its unit: use raft.election_timeout_min_ms",
+    "election_timeout_max": "the name of a duration includes its unit: use raft.election_timeout_max_ms",
+    "heartbeat_interval": "the name of a duration includes its unit: use raft.heartbeat_interval_ms",
+    "heartbeat_min_interval": "the name of a duration includes its unit: use raft.heartbeat_min_interval_ms",
+    "install_snapshot_timeout": "the name of a duration includes its unit: use raft.install_snapshot_timeout_ms",
     "send_snapshot_timeout": "each chunk has its own timeout: raft.install_snapshot_timeout_ms",
     "snapshot_policy": "use raft.snapshot_logs_since_last, where 0 means never",
-    "snapshot_max_chunk_size": "sizes carry their unit: raft.snapshot_max_chunk_size_bytes",
-    "removed_leader_step_down": "durations carry their unit: raft.removed_leader_step_down_ms, where -1 means never",
+    "snapshot_max_chunk_size": "the name of a size includes its unit: use raft.snapshot_max_chunk_size_bytes",
+    "removed_leader_step_down": "the name of a duration includes its unit: use raft.removed_leader_step_down_ms, where -1 means never",
     "backoff": "raft.reconnect_backoff_min_ms doubles up to raft.reconnect_backoff_max_ms",
-    "api_batch_capacity": "raft.max_append_entries bounds how many writes share a batch",
-    "api_batch_linger": "durations carry their unit: raft.api_batch_linger_ms",
+    "api_batch_capacity": "use raft.max_append_entries, which limits the number of writes in a batch",
+    "api_batch_linger": "the name of a duration includes its unit: use raft.api_batch_linger_ms",
     "notification_channel_size": "notifications are handled on the engine's own thread, so there is no queue to size",
     "log_stage_capacity": "log writes are tracked by sequence number, so there are no stages to size",
     "enable_leader_restore": "a restarted leader must be elected again, because others may hold entries that it had not synced",

@@ -246,7 +246,7 @@ def _own(listen: str, key: str, scheme: str) -> str:
     if host_name(listen) in {"0.0.0.0", "::"}:  # noqa: S104 (that is what is refused)
         example = f"{scheme}THIS-HOST:{listen.rpartition(':')[2]}"
         raise ConfigError(
-            f'listen.{key} stands for every address of this machine; say which one other nodes should use: [advertise] {key} = "{example}"'
+            f'listen.{key} means every address of this machine; name the address that other nodes should use: [advertise] {key} = "{example}"'
         )
     return listen
 

@@ -55,4 +55,4 @@ class RunningEngine:
             try:
                 await asyncio.to_thread(close)
             except (RaftError, OSError) as error:
-                logger.warning("closing what the engine used: %s", error)
+                logger.warning("the engine's resources could not be closed: %s", error)

@@ -103,7 +103,7 @@ class Wait:
                 need = seen.committed.index
             return need is not None and seen.recovery is None and seen.applied.index >= need
 
-        return await self.metrics(holds, "everything committed being known and applied")
+        return await self.metrics(holds, "all committed entries to be known and applied")
 
     # -- progress ----------------------------------------------------------------------------------
 

@@ -50,13 +50,13 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "--entries",
         type=entry_range,
         metavar="A..B",
-        help="also list these entries, both ends included: 1100..1180, 1100.., 1180",
+        help="also list this inclusive range of log entries: 1100..1180, 1100.., 1180",
     )
     command.add_argument(
         "--export",
         type=file_or_pipe,
         metavar="FILE",
-        help="also write snapshot and entries to a new file as JSON lines; - prints them instead of the report",
+        help="also write the snapshot and the entries to a new file as JSON lines (- prints them instead of the report)",
     )
 
 

@@ -64,10 +64,14 @@ def add_options(command: argparse.ArgumentParser) -> None:
     what.add_argument(
         "--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup (- reads standard input)"
     )
-    what.add_argument("--plan", type=written_path, metavar="FILE", help="carry out this plan from raftctl recover plan")
-    what.add_argument("--join", metavar="CLUSTER_ID", help="put old data aside, and wait to be added to this cluster")
+    what.add_argument(
+        "--plan", type=written_path, metavar="FILE", help="carry out this plan, which raftctl recover plan wrote"
+    )
+    what.add_argument(
+        "--join", metavar="CLUSTER_ID", help="move the old data aside, and wait to be added to the cluster with this id"
+    )
     command.add_argument(
-        "--state-machine", metavar="MODULE:CLASS", help="the class, if the node is served with --state-machine"
+        "--state-machine", metavar="MODULE:CLASS", help="the replicated class, if the node runs with serve --state-machine"
     )
     command.add_argument(
         "--replace",
@@ -77,7 +81,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--confirm",
         metavar="CLUSTER",
-        help="the cluster's name, when there is old data and standard input is not a terminal",
+        help="the cluster's name, to confirm without a terminal if there is old data",
     )
 
 
@@ -86,7 +90,7 @@ def check_usage(options: argparse.Namespace) -> str | None:
     if options.join is not None and not _CLUSTER_ID.fullmatch(options.join):
         return "--join needs the cluster id (32 hex digits), which new-cluster printed on the first node and raftctl status -o json shows"
     if options.replace and options.backup is None:
-        return "--replace goes with --from only (a plan always replaces the old cluster)"
+        return "--replace can be used only with --from (a plan always replaces the old cluster)"
     return None
 
 

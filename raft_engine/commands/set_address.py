@@ -32,7 +32,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "members",
         nargs="+",
         metavar="ID=RAFT,URL",
-        help="id, new raft address and management URL of each member that has moved",
+        help="the id, the new raft address and the management URL of each member that has moved",
     )
 
 

@@ -57,7 +57,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         help="the log_id that POST /v1/barrier returned, as T5-N1.1180 or as JSON",
     )
     command.add_argument(
-        "--reason", default="wiped with raft-engine", help="why the node is wiped; saved and shown in its status"
+        "--reason", default="wiped with raft-engine", help="the reason for the wipe, which the node's status will show"
     )
     command.add_argument(
         "--expect-boot",
@@ -75,14 +75,14 @@ def add_restore_options(command: argparse.ArgumentParser) -> None:
         "--retired",
         required=True,
         metavar="NAME",
-        help="directory that wipe or new-cluster printed: retired-20260102T030405Z",
+        help="the directory that wipe or new-cluster printed, such as retired-20260102T030405Z",
     )
     add_confirm(command)
 
 
 def add_directory(command: argparse.ArgumentParser) -> None:
     command.add_argument(
-        "directory", nargs="?", type=written_path, metavar="DIR", help="the data directory; or use --config"
+        "directory", nargs="?", type=written_path, metavar="DIR", help="the data directory, unless --config is given"
     )
     command.add_argument(
         "--config", type=written_path, metavar="FILE", help="the node's node.toml, which names the directory"
@@ -91,7 +91,7 @@ def add_directory(command: argparse.ArgumentParser) -> None:
 
 def add_confirm(command: argparse.ArgumentParser) -> None:
     command.add_argument(
-        "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
+        "--confirm", metavar="CLUSTER", help="the cluster's name, to confirm without a terminal if DIR is given"
     )
 
 

@@ -68,5 +68,5 @@ def decode_record(data: bytes) -> BackupRecord:
     except (msgspec.MsgspecError, ValueError, OverflowError, RecursionError) as error:
         raise ValueError(f"not the record of a backup: {error}") from error
     if not has_zone:
-        raise ValueError("not the record of a backup: its time has no zone")
+        raise ValueError("not a valid backup record: its time has no time zone")
     return record

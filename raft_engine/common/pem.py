@@ -75,7 +75,10 @@ def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
     if _KEY.search(data.removeprefix(codecs.BOM_UTF8)) and b"PRIVATE KEY----------" not in data:
         return None
     if b"PRIVATE KEY-----" in data:
-        return "lacks a line break around its key", "put each -----BEGIN and -----END on a line of its own, not indented"
+        return (
+            "lacks a line break before or after its key",
+            "put each -----BEGIN and -----END on a line of its own, not indented",
+        )
     if data.startswith(_UTF_16):
         return "is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW"
     if _PKCS_12.match(data):
@@ -87,7 +90,7 @@ def _why_not_pem(file: str, data: bytes, command: str) -> tuple[str, str] | None
     if not data.strip():
         return "is empty", "copy the file again"
     if data.lstrip().startswith(_BEGIN_IN_BASE64):
-        return "is PEM encoded once more in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"
+        return "is PEM that was encoded again in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"
     if data.startswith(b"\x30") and not data.isascii():
         return "is in DER form", f"convert it to PEM: openssl {command} -inform der -in {file} -out NEW"
     return None

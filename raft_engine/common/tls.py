@@ -134,7 +134,7 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
             chain = ordered
             irregular.add(cert)
     elif key is not None:
-        raise TlsFileError(f"{key} is a key without a certificate", "name the file of the certificate, too")
+        raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
     authorities = _certificates(ca, irregular) if ca is not None else ()
     return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
 

@@ -118,7 +118,7 @@ def answer_unfinished(state: RaftState, why: str, out: Outbox) -> None:
     state.commit_waiters.clear()
     unknown = Refusal(
         RefusalCode.OUTCOME_UNKNOWN,
-        f"{why}; it may yet be committed",
+        f"{why}; the write may still be committed",
         hint="check whether the write took effect before you retry",
     )
     for ticket in tickets:

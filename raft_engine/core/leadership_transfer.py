@@ -91,7 +91,7 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
         lag = state.log.last.index - progress.matching
         detail = (
             f"node {to} is {lag} entries behind ({progress.mode.value}); "
-            f"the limit is {state.config.replication_lag_threshold} and replication must flow"
+            f"the limit is {state.config.replication_lag_threshold} and replication must be running"
         )
         return Refusal(RefusalCode.TARGET_LAGGING, detail, me, hint="wait until it has caught up", extra={"lag": lag})
     return None

@@ -142,7 +142,7 @@ def _voter_set(
         if voters.get(node_id) != incarnation:
             lacks = _what_it_lacks(state, leader.progress.get(PeerId(node_id, incarnation)))
             if lacks:
-                hint = "wait until it has caught up: add it with blocking, or check its lag"
+                hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
                 return Refusal(RefusalCode.TARGET_LAGGING, f"node {node_id} {lacks}", state.me.node_id, hint=hint)
         result[node_id] = incarnation
     return result

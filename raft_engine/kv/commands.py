@@ -263,7 +263,7 @@ def _wire_operation(operation: Operation) -> tuple[int, bytes, bytes, int | None
 
 def _wire_condition(condition: Condition) -> int:
     if condition.absent == (condition.revision is not None):
-        raise ValueError("a condition names either a revision or that the key is absent")
+        raise ValueError("a condition needs either a revision or absent=True, but not both")
     if condition.revision is None:
         return ABSENT
     if not 0 <= condition.revision <= REVISION_MAX:

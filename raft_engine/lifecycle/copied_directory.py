@@ -112,7 +112,7 @@ class CopiedDirectory:
             detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
             hint = Hint(
                 "start the named nodes",
-                "if one is lost permanently, or none is named, and this is the newest copy: stop this node",
+                "if this is the newest copy, and a voter that it waits for is lost permanently (or no voter is named): stop this node",
                 run("then", "raft-engine accept-copy", self._data_dir.path),
             )
             alarms.append(Alarm("copied_directory", detail, hint, node_id))

@@ -71,7 +71,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             view = store.present_view()
             keys = view.key_count
             if not keys:
-                hint = "the data of an embedding program can only be read by that program"
+                hint = "only the application that embeds the engine can read this data"
                 raise StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
             membership = _membership(directory, identity, files)
             description = BackupDescription(

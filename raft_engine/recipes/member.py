@@ -183,7 +183,7 @@ class RemoteCalls:
         left_s = max(deadline - AWAITED.now(), timeout_s / 2)
         result = (await self._raft.client_write(entry, timeout_s=left_s, forward=True)).result
         if isinstance(result, Expired):
-            raise SessionExpired(f"session {result.session}, or this number in it, is no longer known")
+            raise SessionExpired(f"session {result.session}, or this write of the session, is no longer known")
         return reply_to_command(result)
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:

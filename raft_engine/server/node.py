@@ -197,7 +197,8 @@ class Node:
         node._log_start()
         if not starts_engine:
             logger.warning(
-                "the engine is stopped, as requested: raftctl rejoin-node %d, or POST /v1/node/start-raft", node.node_id
+                "the engine is stopped, as requested; rebuild the node (raftctl rejoin-node %d) or start it (POST /v1/node/start-raft)",
+                node.node_id,
             )
         elif config.bootstrap is not None:
             node.member.begin_bootstrap(config.bootstrap)

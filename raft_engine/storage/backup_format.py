@@ -291,7 +291,7 @@ class BackupReader:
         if version > BACKUP_VERSION:
             raise NewerFormat(f"backup format {version} is newer than this program knows ({BACKUP_VERSION})", path=path)
         if length > DESCRIPTION_BYTES_MAX:
-            raise Damaged("impossible length of the backup's description", path=path, offset=0)
+            raise Damaged("the backup's description has an impossible length", path=path, offset=0)
         encoded = _exactly(read, length)
         if zlib.crc32(encoded, zlib.crc32(fixed[:-4])) != crc:
             raise Damaged("checksum of the backup's description does not match", path=path, offset=0)

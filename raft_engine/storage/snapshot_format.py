@@ -119,7 +119,7 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
         raise Damaged("the snapshot is cut short", path=path, offset=size - _TRAILER.size)
     mark, _count, whole, _crc = _TRAILER.unpack(trailer)
     if mark != _TRAILER_MARK or whole != size:
-        raise Damaged("the snapshot does not end in its trailer", path=path, offset=size - _TRAILER.size)
+        raise Damaged("the snapshot does not end with its trailer", path=path, offset=size - _TRAILER.size)
     return meta
 
 
@@ -163,7 +163,7 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
             end = offset
             break
         if length > CHUNK_BYTES_MAX or offset + _CHUNK.size + length > end:
-            raise Damaged("impossible length of a snapshot chunk", path=path, offset=offset)
+            raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
         chunk = read_at(offset + _CHUNK.size, length)
         if len(chunk) != length:
             raise Damaged("the snapshot is cut short", path=path, offset=offset)
@@ -222,14 +222,14 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
     if version > VERSION:
         raise NewerFormat(f"snapshot format {version} is newer than this program knows ({VERSION})", path=path)
     if meta_bytes > min(_META_BYTES_MAX, size - _HEADER.size - _TRAILER.size):
-        raise Damaged("impossible length of the snapshot's meta", path=path, offset=0)
+        raise Damaged("the snapshot's metadata has an impossible length", path=path, offset=0)
     encoded_meta = read_at(_HEADER.size, meta_bytes)
     if zlib.crc32(encoded_meta, zlib.crc32(fixed[:-4])) != crc:
         raise Damaged("checksum of the snapshot's header does not match", path=path, offset=0)
     try:
         meta = _meta_decoder.decode(encoded_meta)
     except UNREADABLE as error:
-        raise Damaged(f"the snapshot's meta cannot be read: {error}", path=path, offset=_HEADER.size) from error
+        raise Damaged(f"the snapshot's metadata cannot be read: {error}", path=path, offset=_HEADER.size) from error
     if meta.is_point != (version == VERSION):
         raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
     return meta if meta.is_point else msgspec.structs.replace(meta, size_bytes=size), fixed + encoded_meta

@@ -110,7 +110,9 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
     refused = tls.loaded.settings.refuse if tls.loaded is not None else ()
     if certificate is not None and certificate.fingerprint in refused:
         reason = "refused_certificate"
-        hint: str = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "or use whatever made it")
+        hint: str = Hint(
+            run("renew it", "raftctl cert node", node_id, "--renew"), "or use the tool that issued the certificate"
+        )
     else:
         reason, hint = "wrong_name", f"set tls.cert and tls.key on that node to the certificate and key of node {node_id}"
     return Explanation(reason, f"{address} is refused: {why}", hint)

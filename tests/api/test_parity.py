@@ -572,7 +572,7 @@ async def test_flags_are_switched_one_by_one_and_do_not_undo_each_other(alone):
 async def test_a_restarted_node_has_recovered_when_a_leader_has_confirmed_what_it_holds(make):
     cluster, node_id, index = await stop_all_but_a_follower(make)
     await cluster.start(node_id)
-    with pytest.raises(WaitTimeout, match="everything committed being known and applied"):
+    with pytest.raises(WaitTimeout, match="all committed entries to be known and applied"):
         await cluster.rafts[node_id].wait(timeout_s=0.3).recovered()
     await cluster.start(*[other for other in cluster.ids if other != node_id])
     assert index <= (await cluster.rafts[node_id].wait().recovered()).applied.index

@@ -244,7 +244,7 @@ def test_paths_are_those_that_their_writer_means(tmp_path, monkeypatch):
         (
             "127.0.0.1:9101",
             "0.0.0.0:9101",
-            'listen.management stands for every address of this machine; say which one other nodes should use: [advertise] management = "http://',
+            'listen.management means every address of this machine; name the address that other nodes should use: [advertise] management = "http://',
         ),
         ("data/n1", "$NOT_SET_ANYWHERE/n1", "data_dir: '$NOT_SET_ANYWHERE/n1': the variable NOT_SET_ANYWHERE is not set"),
         (

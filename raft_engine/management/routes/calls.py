@@ -132,7 +132,7 @@ def _application(call: Call) -> Application:
     call.context.check_expectation(call.body.expect)
     application = call.context.node.application
     if application is None:
-        hint = "a cluster for connect runs raft-engine serve --config FILE --state-machine Shared"
+        hint = "to use connect, start the nodes with: raft-engine serve --config FILE --state-machine Shared"
         raise ProblemError("not_supported", "this node's state machine is not a Replicated class", hint=hint)
     return application
 

@@ -48,7 +48,7 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: 
         return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")
     except OlderMemberError as error:
         older.add(error.peer)
-        return schema.MemberError("older_version", f"{error}; its own endpoint has it: {address.management}/v1/status")
+        return schema.MemberError("older_version", f"{error}; ask the node's own endpoint: {address.management}/v1/status")
     except TransportError as error:
         return schema.MemberError("unreachable", str(error))
     except UNREADABLE as error:

@@ -82,7 +82,7 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
 async def change_voters(call: Call) -> Reply:
     body: schema.VotersRequest = call.body
     if body.voters is None and not body.add and not body.remove:
-        raise malformed("nothing to change", "give voters, or add or remove")
+        raise malformed("nothing to change", "the body needs either the field voters, or add or remove")
     outcome = await call.context.raft().change_membership(
         body.voters,
         add_voters=body.add,

@@ -48,7 +48,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "at": "Index of the entry that marked the digest (POST /v1/barrier with digest).",
     "consistency": "linearizable (default), lease or stale.",
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",
-    "prefix": "Only keys that begin with this.",
+    "prefix": "Only keys that begin with this prefix.",
     "limit": "Maximum number of items; default 100.",
     "after": "Only keys after this one: `next` of the previous reply.",
     "packed": "Return only rows, revisions, keys or a count, in msgpack, for up to 20,000 keys (docs/clients.md).",

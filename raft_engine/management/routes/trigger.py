@@ -153,7 +153,7 @@ TRIGGER_ENDPOINTS: Final = (
     action_endpoint(
         path="/v1/trigger/allow-next-revert",
         role=Role.ADMIN,
-        summary="Allow a member to return once with less than it acknowledged, or withdraw the permission. Leader only.",
+        summary="Allow a member to return once with less data than it acknowledged, or withdraw the permission. Leader only.",
         handle=allow_next_revert,
         request=schema.AllowNextRevertRequest,
         codes=("node_not_found", "is_leader", *LEADER_ONLY),

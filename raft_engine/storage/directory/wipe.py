@@ -302,7 +302,7 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
         raise WouldLose(
             f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
             path=str(path),
-            hint="an undo is no longer possible: let the node catch up",
+            hint="a rollback is no longer possible: let the node catch up",
         )
     found = read_generation(path / name, files)
     if found != stored.retired:

@@ -117,7 +117,7 @@ def write_index(files: Files, segment: Path, index: SegmentIndex, offsets: array
             files.cut(descriptor, 0)
             files.pwrite(descriptor, data, 0)
     except OSError as error:
-        _logger.warning("no index for %s, the next start reads the segment instead: %s", segment, error)
+        _logger.warning("no index was written for %s, so the next start reads the segment instead: %s", segment, error)
 
 
 def read_index(files: Files, segment: Path, size: int) -> SegmentIndex | None:

@@ -59,7 +59,9 @@ class IndexWriter:
         try:
             whole = msgspec.structs.replace(index, content_crc=content_crc(self._files, descriptor, segment.end))
         except OSError as error:
-            _logger.warning("no index for %s, the next start reads the segment instead: %s", segment.path, error)
+            _logger.warning(
+                "no index was written for %s, so the next start reads the segment instead: %s", segment.path, error
+            )
         else:
             with self._reader.lock:
                 segment.index = whole
