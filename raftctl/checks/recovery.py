@@ -236,7 +236,7 @@ def read_report(data: bytes, name: str) -> Report:
         return msgspec.json.decode(data, type=Report)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise usage(
-            f"{name} is not a report of raft-engine inspect, or the node's identity file is lost: {error}", TO_REPORT
+            f"{name} is not a report of `raft-engine inspect`, or the node's identity file is lost: {error}", TO_REPORT
         ) from error
 
 

@@ -45,7 +45,7 @@ MEANS: Final = {
     Kind.LOST_VOTE: "the node has lost its vote: as a voter it could help to elect two leaders in one term",
     Kind.LOST_ENTRIES: "entries that the node acknowledged are lost or altered: as a voter it could help to elect a leader without them",
     Kind.REBUILDABLE: "vote and log are not affected: this part can be rebuilt",
-    Kind.NEWER_FORMAT: "a later version of raft-engine wrote this file, which is not damaged",
+    Kind.NEWER_FORMAT: "a later release wrote this file, which is not damaged",
     Kind.UNREADABLE: "the operating system cannot read the file, so it was not checked",
 }
 _LOST_DATA: Final = "vote and log are not affected, but the data must come from another node: this node has no other copy"
