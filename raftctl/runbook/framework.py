@@ -84,10 +84,10 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
-from raftctl.runbook.drivers.interface import wait_for
 from raftctl.runbook.journal import Journal, restated
 from raftctl.runbook.lock import ClusterLock
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
+from raftctl.runbook.waiting import wait_for
 from raftctl.session import Session
 from raftctl.text import listed, node_list
 

@@ -29,9 +29,10 @@ from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, wait_for
+from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up
 from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.runbook.shell_values import check_harmless, fill
+from raftctl.runbook.waiting import wait_for
 from raftctl.text import human_seconds, printable
 
 TIME_LIMIT_S: Final = 300.0

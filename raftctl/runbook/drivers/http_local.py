@@ -12,7 +12,8 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox
-from raftctl.runbook.drivers.interface import START_STOP_S, Poll, WipeOrder, is_up, wait_for
+from raftctl.runbook.drivers.interface import START_STOP_S, Poll, WipeOrder, is_up
+from raftctl.runbook.waiting import wait_for
 
 T = TypeVar("T")
 

@@ -71,17 +71,6 @@ class Driver(Protocol):
         """Return when the engine is running."""
 
 
-def wait_for(holds: Callable[[], object], again: Callable[[], bool], otherwise: str) -> None:
-    """Poll until `holds()`, for as long as `again` allows.
-
-    Raises:
-        CtlError: `not_observed`, with the message `otherwise`.
-    """
-    while not holds():
-        if not again():
-            raise CtlError("not_observed", otherwise)
-
-
 def is_up(client: ClusterClient, node: int) -> bool:
     """Return whether the node answers, and reports that its engine runs."""
     status = status_if_up(client, node)

@@ -15,7 +15,8 @@ from typing import Final
 
 from raftctl.advice import NAME, Advice, EngineCommand, Hint, Placeholder
 from raftctl.client.interface import ClusterClient
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, status_if_up, wait_for
+from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, status_if_up
+from raftctl.runbook.waiting import wait_for
 from raftctl.text import human_seconds
 
 _NODE_TOML: Final = Placeholder("NODE.toml")
