@@ -101,7 +101,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"then repeat: raft-engine inspect {place}",
         ]
     if Kind.NEWER_FORMAT in kinds:
-        return ["install the version of raft-engine that wrote this directory, or a later one"]
+        return ["install the version that wrote this directory, or a later one"]
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE.value}:
         return [
             f"stop the node, then: mv {place}/sm {place}/sm.bad",
