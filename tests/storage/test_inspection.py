@@ -243,7 +243,7 @@ def test_a_later_format_is_not_called_damage(directory):
     (directory / "hard_state").write_bytes(page)
     report = describe(directory)
     assert kinds(report) == [("hard_state", "newer_format")]
-    assert report["next"] == ["install the version of raft-engine that wrote this directory, or a later one"]
+    assert report["next"] == ["install the version that wrote this directory, or a later one"]
 
 
 def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(directory):
