@@ -180,8 +180,8 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
     cluster.retire(5)
     cluster.retire(3)
     assert site.voters() == [1, 2, 4]
-    cluster.start_empty(3)
     site.lead(1)
+    cluster.start_empty(3)
     cluster.retire(4)
     with reading(cluster, "members.md", "replace-node") as page:
         page.words |= {"replace-node 3": "replace-node 4", "https://10.0.0.4:9101": site.name(3)}

@@ -227,7 +227,6 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
         for node_id in others:
             page.again(on(lived_in, node_id))
         lived_in.start()
-        lived_in.leader()
         page.next()
         assert lived_in[1].read(f"hit/{first}") is None
         page.next({"n2.": f"n{others[0]}."})
