@@ -92,7 +92,7 @@ _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
 _COMPACT: Final = Advice(
-    "etcd purges its log itself, see its option --snapshot-count",
+    "etcd purges its log itself; see its option --snapshot-count",
     "for old revisions",
     Command("compact", upto=Placeholder("REVISION")),
 )
@@ -179,7 +179,7 @@ _OBSERVE: Final = {
         "watch.watch", "Show events as they happen.", Listed.BY_NAME, example="--kind leader --for 10s",
         etcd=Works(
             "Show changes of leader and term, and alarms, as they happen.\n\nEvery member is asked once a second.",
-            options={"node": "Only this member; default: all.", "kind": "Only leader, term or alarm; repeatable."},
+            options={"node": "Only this member; default: all.", "kind": "Kind of event to show: leader, term or alarm; repeatable."},
         ),
     ),
     "history": Entry(
@@ -305,11 +305,11 @@ _OPERATE: Final = {
             "set aside. For machines that no driver reaches, it prints the commands and waits.",
             "/backups/cp.db --dry-run",
             options={
-                "file": "Snapshot, or a copy of a member's database.",
-                "member": "Restore only this member; repeatable. At a new address: NAME=PEER-URL,CLIENT-URL.",
-                "from_survivor": "Without a quorum: restore the data of the best member that answers.", "driver": _DRIVER,
+                "file": "A snapshot file, or a copy of a member's database.",
+                "member": "Name of a member to restore; repeatable. If its address has changed, write NAME=PEER-URL,CLIENT-URL.",
+                "from_survivor": "If the quorum is lost, restore from the reachable voter with the newest data.", "driver": _DRIVER,
                 "etcdutl": "Path of etcdutl; default: the one on PATH.",
-                "bump_revision": "Add this to the highest known revision; default: 1000000000.",
+                "bump_revision": "Number to add to the highest known revision; default: 1000000000.",
             },
             metavars={"URL": "NAME"},
         ),
@@ -387,7 +387,7 @@ _SET_UP: Final = {
     "context add": Entry(
         "context.add", example="demo -e 10.0.0.1,10.0.0.2 --cacert ca.crt --cert client-bob.crt",
         etcd=Works(
-            "Add a context for the client URLs given with --endpoint.\n\nIt keeps the numbers of the members.",
+            "Add a context for the client URLs given with --endpoint.\n\nThe context stores the node number of each member.",
             "cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
         ),
     ),

@@ -136,7 +136,7 @@ def compare(session: Session, at: int | None) -> Comparison:
     if index is None:
         raise CtlError(
             "not_observed",
-            "the nodes are at different log entries, and a marker entry to compare at cannot be written "
+            "the nodes are at different log entries, and the entry that marks a common position cannot be written "
             + ("in a dry run" if session.flags.dry_run else "without a leader"),
             hint=Advice("see their positions", Command("status")),
         )

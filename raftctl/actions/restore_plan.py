@@ -175,7 +175,7 @@ class Planner:
                 "disk-deletes",
                 not deleted,
                 f"{counted(deleted, 'key')} would be deleted only because this backup of a disk lacks them",
-                "only deletions that the disk's log records",
+                "only keys whose deletion is in the disk's log",
                 hint="use --after REVISION --deletions",
                 overridable=True,
             )

@@ -48,7 +48,7 @@ directory.
 _FOR_ERROR: Final[Mapping[str, Hint]] = {
     "unauthorized": Advice(
         "pass --token-file FILE, or --cert FILE --key FILE",
-        "if you already do, copy the tokens file that admits you to this node",
+        "if you already pass one, copy the tokens file that lists your credential to this node",
     ),
     "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
     "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
@@ -279,7 +279,7 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
             return advice.under(f"run {run} granted it")
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
-        return "no action is needed: the leader uses the permission when it next connects to the node"
+        return "no action is needed: the permission is used up when the leader next connects to the node"
     revoke = Command("allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)

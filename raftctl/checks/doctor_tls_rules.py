@@ -21,7 +21,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
 from raftctl.text import expiry, listed, node_list
 
-_ELSEWHERE: Final = "it was not issued by raftctl, so renew it with the tool that did"
+_ELSEWHERE: Final = "raftctl did not issue the certificate, so renew it with the tool that did"
 
 
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:

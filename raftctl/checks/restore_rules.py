@@ -107,7 +107,7 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
             if not any(shares_address(address, member) for member in members.values()):
                 continue
             readmit = to_readmit(status.membership, node).with_options(c=context, e=url)
-            hint = Advice("the running cluster has the newest data", "to let the empty node rejoin it", readmit)
+            hint = Advice("the running cluster has the newest data", "to let the empty node rejoin that cluster", readmit)
             if status.leader is None:
                 hint = Advice(
                     "that cluster has the newest data, so start its other nodes",

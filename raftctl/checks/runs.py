@@ -106,7 +106,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
             fix = fix.under("once there is a quorum")  # without one, only a run that alone took it away is taken over
             return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
-            new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node on a new one, empty"
+            new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node empty on a new machine"
             fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
             give_up = Advice(

@@ -384,7 +384,7 @@ class Discovery:
         if not self._is_known(url):
             raise CtlError(
                 "not_leader",
-                f"node {leader.id} is said to lead at {printable(url) or '?'}, but no endpoint lists that address as a member's",
+                f"node {leader.id} is reported as the leader at {printable(url) or '?'}, but no endpoint lists a member at that address",
                 hint="if the address is right, add it to the endpoints of the context",
             )
         self._leader = leader.id

@@ -77,7 +77,7 @@ def save(
         typer.Option(
             "--keep-within",
             metavar="TIME",
-            help="Delete backups older than TIME, unless --keep keeps them.",
+            help="Delete backups older than TIME, but never the N latest that --keep keeps.",
         ),
     ] = None,
     forget: Annotated[
@@ -87,7 +87,7 @@ def save(
     stale: Annotated[bool, typer.Option("--stale", help="Save the data of one node, even without a quorum.")] = False,
     compare: Annotated[bool, typer.Option("--compare", help="First check that all nodes hold the same data.")] = False,
     skip_damaged: Annotated[
-        bool, typer.Option("--skip-damaged", help="Like --stale, but leave out keys that are damaged.")
+        bool, typer.Option("--skip-damaged", help="Save one node's data like --stale, but leave out damaged keys.")
     ] = False,
 ) -> None:
     """Save a backup of the cluster and verify it.
@@ -207,9 +207,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
 def verify(
     session: Session,
     file: BackupArgument,
-    record: Annotated[
-        bool, typer.Option("--record", help="Record it in the cluster as the last backup, as save does.")
-    ] = False,
+    record: Annotated[bool, typer.Option("--record", help="Record this file in the cluster as its last backup.")] = False,
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
@@ -243,8 +241,10 @@ def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:
 def list_keys(
     session: Session,
     file: BackupArgument,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
-    after: Annotated[int, typer.Option("--after", min=0, metavar="REVISION", help="Only writes after this revision.")] = 0,
+    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Show only keys with this prefix.")] = "",
+    after: Annotated[
+        int, typer.Option("--after", min=0, metavar="REVISION", help="Show only writes after this revision.")
+    ] = 0,
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
     wanted = typed_bytes(prefix)
@@ -331,7 +331,9 @@ def status(
     max_age: Annotated[
         str | None,
         typer.Option(
-            "--max-age", metavar="TIME", help="Exit with 10 if it is older; default: the context's backup-max-age."
+            "--max-age",
+            metavar="TIME",
+            help="Exit with code 10 if the last backup is older than TIME; default: the context's backup-max-age.",
         ),
     ] = None,
 ) -> None:

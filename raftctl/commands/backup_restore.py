@@ -33,7 +33,9 @@ def restore(
     member: Annotated[
         list[str] | None,
         typer.Option(
-            "--member", metavar="URL", help="An empty node (or ID=RAFT,URL); repeatable. The first gets the backup."
+            "--member",
+            metavar="URL",
+            help="URL of an empty node, or ID=RAFT,URL; repeatable. The backup is sent to the first node.",
         ),
     ] = None,
     from_survivor: Annotated[
@@ -45,7 +47,9 @@ def restore(
     etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: the path of etcdutl.")] = None,
     bump_revision: Annotated[
         int | None,
-        typer.Option("--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: how much to add to the revision."),
+        typer.Option(
+            "--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: number to add to the highest known revision."
+        ),
     ] = None,
 ) -> None:
     """Create a new cluster from a backup, on empty nodes.

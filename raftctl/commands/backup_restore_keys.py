@@ -35,14 +35,17 @@ def restore_keys(
     ] = False,
     after: Annotated[
         int | None,
-        typer.Option("--after", min=0, metavar="REVISION", help="Only keys written after REVISION."),
+        typer.Option("--after", min=0, metavar="REVISION", help="Restore only keys written after REVISION."),
     ] = None,
-    missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
+    missing: Annotated[bool, typer.Option("--missing", help="Restore only keys that are missing from the cluster.")] = False,
     deletions: Annotated[
         bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
     ] = False,
     unconfirmed: Annotated[
-        bool, typer.Option("--unconfirmed", help="Also restore writes of a lost disk that may never have been committed.")
+        bool,
+        typer.Option(
+            "--unconfirmed", help="From a backup of a disk, also restore writes that may never have been committed."
+        ),
     ] = False,
 ) -> None:
     """Restore keys from a backup into the running cluster.

@@ -187,7 +187,9 @@ def renew(
     names: Annotated[
         list[str] | None, typer.Argument(metavar="[NAME...]", help="A node (such as node-2) or a client; default: all.")
     ] = None,
-    days: Annotated[int | None, typer.Option("--days", min=1, metavar="N", help="Validity; default: as before.")] = None,
+    days: Annotated[
+        int | None, typer.Option("--days", min=1, metavar="N", help="Days of validity; default: the same as before.")
+    ] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Renew the certificates of nodes and clients.
@@ -255,7 +257,10 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
 def show(
     session: Session,
     file: Annotated[
-        str | None, typer.Argument(metavar="[FILE|HOST]", help="Certificate, or a node; default: all in the directory.")
+        str | None,
+        typer.Argument(
+            metavar="[FILE|HOST]", help="A certificate file or a node's address; default: all certificates in the directory."
+        ),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

@@ -50,7 +50,13 @@ def new(
     renew: Annotated[bool, typer.Option("--renew", hidden=True, help="The same as cert renew.")] = False,
     days: Annotated[
         int | None,
-        typer.Option("--days", min=1, max=36500, metavar="N", help="Days of validity; default: node 365, client 90."),
+        typer.Option(
+            "--days",
+            min=1,
+            max=36500,
+            metavar="N",
+            help="Days that the certificates are valid; default: 365 for a node, 90 for a client.",
+        ),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
@@ -60,7 +66,7 @@ def new(
     directory to add machines, or to correct a host whose node is not a member yet.
     """
     if {".", ":"} & {*name}:
-        hint = Advice("the name comes before the hosts", Command("cluster new", "orders", HOST))
+        hint = Advice("write the cluster's name before the hosts", Command("cluster new", "orders", HOST))
         raise usage(f"{name!r} is not a valid cluster name", hint)
     if not is_domain(check_name(name)):
         raise usage(

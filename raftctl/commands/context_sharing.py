@@ -39,7 +39,9 @@ from raftctl.text import printable
 @timeout_means(None)
 def export(
     session: Session,
-    to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="Default: OWNER-CONTEXT.toml.")] = None,
+    to: Annotated[
+        Path | None, typer.Option("--to", metavar="FILE", help="File to write; default: OWNER-CONTEXT.toml.")
+    ] = None,
 ) -> None:
     """Write one file that gives a colleague access to the cluster.
 
@@ -111,7 +113,9 @@ def _is_access_file(path: Path) -> bool:
 def import_context(
     session: Session,
     file: Annotated[Path, typer.Argument(metavar="FILE|-", help="A file written by context export; - reads stdin.")],
-    name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="Default: the name in the file.")] = None,
+    name: Annotated[
+        str | None, typer.Option("--name", metavar="NAME", help="Name of the context; default: the name in the file.")
+    ] = None,
 ) -> None:
     """Add a context from a file written by context export.
 

@@ -157,7 +157,7 @@ def status(session: Session, directory: DirOption = None) -> None:
 def down(
     session: Session,
     directory: DirOption = None,
-    purge: Annotated[bool, typer.Option("--purge", help="Also remove its data and its context.")] = False,
+    purge: Annotated[bool, typer.Option("--purge", help="Also remove the cluster's data and its context.")] = False,
 ) -> None:
     """Stop the local cluster."""
     where = sandbox_path(directory)

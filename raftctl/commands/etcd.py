@@ -52,7 +52,9 @@ def defragment(
     node: Annotated[int | None, node_option("Only this member; default: all.")] = None,
     threshold: Annotated[
         str | None,
-        typer.Option("--threshold", metavar="SHARE|SIZE", help="Only members with this much unused space: 30% or 200MiB."),
+        typer.Option(
+            "--threshold", metavar="SHARE|SIZE", help="Skip members with less unused space than this, such as 30% or 200MiB."
+        ),
     ] = None,
 ) -> None:
     """Shrink etcd's database files member by member.
@@ -86,7 +88,7 @@ def clear_alarms(session: Session) -> None:
 def save_snapshot(
     session: Session,
     file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")],
-    node: Annotated[int | None, node_option("Member to take it from; default: a follower.")] = None,
+    node: Annotated[int | None, node_option("Member that takes the snapshot; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
     client = client_of(session, Command("backup save", FILE))

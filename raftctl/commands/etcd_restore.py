@@ -54,7 +54,7 @@ def restore_etcd(
         hint = Advice(
             Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
         )
-        raise CtlError("config", "a restore of etcd needs a context, which keeps the numbers of the members", hint=hint)
+        raise CtlError("config", "a restore of etcd needs a context to store the members' node numbers", hint=hint)
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     client = session.etcd

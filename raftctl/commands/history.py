@@ -26,10 +26,14 @@ def history(
     session: Session,
     since: Annotated[str | None, typer.Option("--since", metavar="TIME", help="Only the last 30m, 12h, 7d, …")] = None,
     kind: Annotated[
-        list[str] | None, typer.Option("--kind", metavar="KIND", help="Only election, members, action or start; repeatable.")
+        list[str] | None,
+        typer.Option(
+            "--kind", metavar="KIND", help="Kind of event to show: election, members, action or start; repeatable."
+        ),
     ] = None,
     limit: Annotated[
-        int | None, typer.Option("--limit", min=1, metavar="N", help=f"The last N events; default: {_SHOWN} in a table.")
+        int | None,
+        typer.Option("--limit", min=1, metavar="N", help=f"Show only the last N events; a table shows {_SHOWN} by default."),
     ] = None,
 ) -> None:
     """List elections, membership changes and operators' actions.

@@ -40,9 +40,9 @@ def put(
     value: Annotated[str | None, typer.Argument(metavar="[VALUE]", help="Value; - reads stdin.")] = None,
     file: Annotated[Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file.")] = None,
     if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if the key has this revision.")
+        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Write only if the key has this revision.")
     ] = None,
-    if_absent: Annotated[bool, typer.Option("--if-absent", help="Only if the key does not exist.")] = False,
+    if_absent: Annotated[bool, typer.Option("--if-absent", help="Write only if the key does not exist.")] = False,
 ) -> None:
     """Write a value. It is durable on a quorum when the command returns."""
     if if_absent and if_revision is not None:
@@ -104,10 +104,10 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     session.output.show("kv", data, [], names=[key])
 
 
-@timeout_means(_TRY_FOR_S, "Time for each page of keys")
+@timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
 def list_keys(
     session: Session,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
+    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="List only keys with this prefix.")] = "",
     limit: Annotated[
         int | None, typer.Option("--limit", min=1, metavar="N", help="Maximum number of keys; default: all.")
     ] = None,

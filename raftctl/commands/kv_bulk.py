@@ -43,7 +43,7 @@ def delete(
     key: Annotated[str | None, typer.Argument(metavar="[KEY]")] = None,
     prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix.")] = None,
     if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if the key has this revision.")
+        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Delete only if the key has this revision.")
     ] = None,
 ) -> None:
     """Delete a key, or all keys with a prefix.
@@ -84,8 +84,10 @@ def delete(
 @_each_request
 def export(
     session: Session,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
-    to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="A new file; default: standard output.")] = None,
+    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Export only keys with this prefix.")] = "",
+    to: Annotated[
+        Path | None, typer.Option("--to", metavar="FILE", help="File to create; default: standard output.")
+    ] = None,
 ) -> None:
     """Write keys and values as lines of JSON, for kv import.
 
@@ -150,7 +152,7 @@ def _committed(session: Session) -> int | None:
 def import_keys(
     session: Session,
     file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Lines of JSON; - reads stdin.")],
-    missing: Annotated[bool, typer.Option("--missing", help="Only keys that the cluster does not have.")] = False,
+    missing: Annotated[bool, typer.Option("--missing", help="Import only keys that the cluster does not have.")] = False,
 ) -> None:
     """Write the keys and values from a file of kv export.
 

@@ -71,7 +71,8 @@ def rolling_restart(
         typer.Option(
             "--driver",
             metavar="DRIVER",
-            help="http restarts only the engine, which reads node.toml again. local, command and manual restart the process, "
+            help="How to restart each node. The driver http restarts only the engine, which reads node.toml again. "
+            "The drivers local, command and manual restart the process, "
             "as an upgrade requires. Default: from the context, else http (manual on etcd).",
         ),
     ] = None,

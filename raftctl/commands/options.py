@@ -48,7 +48,7 @@ NodesArgument = Annotated[
 BackupArgument = Annotated[Path, typer.Argument(metavar="FILE|-", help="The backup file; - reads stdin.")]
 ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
 ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
-AllOption = Annotated[bool, typer.Option("--all", help="Every node. The exit code is 10 if one is unreachable.")]
+AllOption = Annotated[bool, typer.Option("--all", help="Act on every node. The exit code is 10 if a node is unreachable.")]
 AllContextsOption = Annotated[bool, typer.Option("--all-contexts", help="Show one line for each context, worst first.")]
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY")]
 ConsistencyOption = Annotated[str, typer.Option("--consistency", metavar="LEVEL", help="linearizable, lease or stale.")]
@@ -66,7 +66,10 @@ CertDirOption = Annotated[
 DaysOption = Annotated[
     int | None,
     typer.Option(
-        "--days", min=1, metavar="N", help="Days of validity; default: as before, or CA 3650, node 365, client 90."
+        "--days",
+        min=1,
+        metavar="N",
+        help="Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before.",
     ),
 ]
 RenewOption = Annotated[bool, typer.Option("--renew", help="Overwrite the existing files.")]
@@ -98,7 +101,9 @@ def _common(
     ] = None,
     request_timeout: Annotated[
         str | None,
-        typer.Option("--request-timeout", metavar="TIME", help="Limit for one request; default 5s, 1s for a status poll."),
+        typer.Option(
+            "--request-timeout", metavar="TIME", help="Time limit for one request; default: 5s, or 1s for a status poll."
+        ),
     ] = None,
     timeout: Annotated[
         str | None,

@@ -65,7 +65,9 @@ def finish(
     plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="Plan file from `raftctl recover plan`.")],
     add: Annotated[
         list[str] | None,
-        typer.Option("--add", metavar="URL", help="An empty node that replaces a lost one (or ID=RAFT,URL); repeatable."),
+        typer.Option(
+            "--add", metavar="URL", help="URL (or ID=RAFT,URL) of an empty node that replaces a lost node; repeatable."
+        ),
     ] = None,
 ) -> None:
     """Add the remaining voters to a recovered cluster.

@@ -45,7 +45,7 @@ def rejoin_node(
     ] = None,
     blank: Annotated[
         bool,
-        typer.Option("--blank", help="For a node that lost its data directory: admit it again, empty, and wipe nothing."),
+        typer.Option("--blank", help="Let a node that lost its data directory rejoin empty. Nothing is wiped."),
     ] = False,
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
@@ -77,9 +77,7 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
     """
     if session.settings.context is None:
         hint = Command("context add", NAME, engine="etcd", endpoint=URL)
-        raise CtlError(
-            "config", "rebuilding a member of etcd needs a context, where raftctl keeps the members' numbers", hint=hint
-        )
+        raise CtlError("config", "rebuilding a member of etcd needs a context to store the members' node numbers", hint=hint)
     session.observe()  # numbers the members
     name = member_driver(session, node, driver, wipes=True)
     path = None if backup is None else str(snapshot_path(backup))

@@ -39,7 +39,8 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
 def remove(
     session: Session,
     names: Annotated[
-        list[str] | None, typer.Argument(metavar="[NAME]...", help="Directories; default: all that are no longer needed.")
+        list[str] | None,
+        typer.Argument(metavar="[NAME]...", help="Directories to delete; default: all that are no longer needed."),
     ] = None,
     node: OnlyNodeOption = None,
 ) -> None:

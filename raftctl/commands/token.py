@@ -159,7 +159,9 @@ def revoke(
     session: Session,
     names: Annotated[
         list[str],
-        typer.Argument(metavar="NAME|ID...", help="An owner, or the id of one credential.", autocompletion=complete_tokens),
+        typer.Argument(
+            metavar="NAME|ID...", help="Name of an owner, or id of one token or certificate.", autocompletion=complete_tokens
+        ),
     ],
     directory: CertDirOption = None,
 ) -> None:
@@ -193,14 +195,14 @@ def revoke(
                 "token-left",
                 bool(left),
                 f"{counted(len(left), 'credential')} would be left",
-                "at least one, because nodes ignore an empty file",
+                "at least one credential, because nodes ignore an empty tokens file",
                 hint=hint,
             ),
             finding(
                 "admin-left",
                 has_admin(left) or not has_admin(lines),
                 "an admin is left" if has_admin(left) else "no admin would be left",
-                "an admin, to change members and rebuild nodes",
+                "an admin, who can change members and rebuild nodes",
                 hint=hint,
                 overridable=True,
             ),

@@ -22,7 +22,7 @@ from raftctl.session import Session
 def elect(
     session: Session,
     node: Annotated[
-        int | None, node_option("The voter to elect. Default without a leader: the voter with the longest log.")
+        int | None, node_option("The voter to elect. If there is no leader, the default is the voter with the longest log.")
     ] = None,
     pre_vote: Annotated[
         bool,
@@ -72,7 +72,7 @@ def purge_log(
             "--upto",
             parser=_upto,
             metavar="INDEX|snapshot",
-            help="Last entry to delete (inclusive), or snapshot for all that the snapshot covers.",
+            help="Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
         ),
     ],
     node: NodeOption = None,

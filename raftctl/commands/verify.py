@@ -21,7 +21,12 @@ def digest(
     session: Session,
     at: Annotated[
         int | None,
-        typer.Option("--at", min=1, metavar="INDEX", help="Compare at this earlier barrier entry; default: now."),
+        typer.Option(
+            "--at",
+            min=1,
+            metavar="INDEX",
+            help="Log index of the entry that an earlier comparison used as its marker; default: compare the current data.",
+        ),
     ] = None,
 ) -> None:
     """Check that all nodes hold the same data.

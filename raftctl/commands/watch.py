@@ -28,7 +28,9 @@ def watch(
     kind: Annotated[
         list[str] | None,
         typer.Option(
-            "--kind", metavar="KIND", help="Only events of this kind: leader, term, membership, replication, …; repeatable."
+            "--kind",
+            metavar="KIND",
+            help="Kind of event to show, such as leader, term, membership or replication; repeatable.",
         ),
     ] = None,
     count: Annotated[int | None, typer.Option("--count", min=1, metavar="N", help="Stop after this many events.")] = None,

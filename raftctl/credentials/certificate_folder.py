@@ -291,7 +291,7 @@ class CertificateFolder:
         is_kept = earlier in {line.host for line in self.tokens()} if wanted.role else not self.is_revoked(wanted.stem)
         name = earlier if is_kept and not wanted.has_new_id and owner_of(earlier) == own else with_new_id(own)
         if not is_domain(name):
-            raise usage(f"the DNS name {own} is too long for a client", "choose a shorter name")
+            raise usage(f"the DNS name {own} is too long for a client certificate", "choose a shorter name")
         return name
 
     def _hint_of(self, error: UnusableError) -> Hint:

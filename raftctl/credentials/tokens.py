@@ -71,7 +71,9 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
             lines.append((text, parse_line(text)))  # noqa: PERF401 (the error needs the count)
     except (OSError, UnreadableTextError) as error:
         message = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
-        raise CtlError("config", message, hint="work where the directory certs is, or name it with --dir") from error
+        raise CtlError(
+            "config", message, hint="run the command in the directory that contains certs/, or pass --dir"
+        ) from error
     except ValueError as error:
         raise CtlError("config", f"{path} line {len(lines) + 1}: {error}", hint="correct or delete that line") from None
     return lines
@@ -86,7 +88,7 @@ def new_token(role: str, name: str) -> Token:
     check_role(role)
     if _NAME.fullmatch(name) is None:
         raise usage(
-            f"the name {name!r} does not fit into the tokens file", "use letters, digits and . _ @ -, without spaces"
+            f"the name {name!r} is not allowed in the tokens file", "use letters, digits and . _ @ -, without spaces"
         )
     secret = secrets.token_urlsafe(_BYTES)
     return Token(secret, TokenLine(role, name, hashlib.sha256(secret.encode()).digest()))

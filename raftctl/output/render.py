@@ -304,9 +304,11 @@ class Output:
             whole |= document.with_advice(error.fields, self.aim)
             _write_stderr(document.as_text(whole, indent=indent))
             return
-        first = with_reasons(summary, error.reasons) if len(error.reasons) < 2 else f"{summary}:"
+        # A failed check has a colon of its own, so even a single one gets its own line.
+        below = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
+        first = f"{summary}:" if below else with_reasons(summary, error.reasons)
         _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
-        for reason in error.reasons if len(error.reasons) > 1 else ():
+        for reason in below:
             _write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
             _write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))

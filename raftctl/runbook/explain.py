@@ -44,7 +44,8 @@ def _rejoin(observed: Observation, node: int | None) -> Meaning:
         away,
         data_to_send=[] if node is None else [full_transfer(observed, node, "it comes back empty")],
         undo=Advice(
-            "a failure or Ctrl-C rolls the run back, or if it is too late for that, finish it", Command("runs resume", RUN)
+            "a failure or Ctrl-C rolls the run back; if it is too late for a rollback, finish the run",
+            Command("runs resume", RUN),
         ),
     )
 

@@ -85,7 +85,10 @@ class HeldLock(msgspec.Struct, frozen=True):
         if has_journal(self.holder.run):
             return Advice("wait for the run, which is in progress on this machine")
         if stage is None:
-            return Advice("wait for the run", either("if its process is gone, type on its machine", _continuing(run)))
+            return Advice(
+                "wait for the run",
+                either("if the run's process is gone, run on the machine that started it", _continuing(run)),
+            )
         later = f"if its process is gone, wait {human_seconds(max(0.0, self.left_s))} for the lock to expire, then"
         return Advice("wait for the run", later, command_of(stage.command))
 

@@ -146,7 +146,7 @@ def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
     stopped = None if other is None or other.running or other.id in took_over else other
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
-        session.output.warn(printable(f"{stopped.text}; the cluster forgets that run when this one starts"))
+        session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
     if session.flags.dry_run:
         show_plan(session, runbook, plan, findings)
     _check_role(session, runbook, observed, plan.what)
@@ -195,7 +195,7 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             )
         _take_over(runbook, run, lock)
         if run.progress.undoing:
-            _undo(session, runbook, run, lock, journal, why="the run that this one took over had begun its rollback")
+            _undo(session, runbook, run, lock, journal, why="the interrupted run had already begun its rollback")
         else:
             _execute(session, runbook, run, journal, lock)
     finally:

@@ -152,8 +152,8 @@ class _ScriptOfRunbook(_Script):
         if found := _INTERPRETED.search(value.lstrip("-")):
             raise CtlError(
                 "config",
-                f"{self._where}: two shells read {{{name}}}, and would interpret {found[0]!r} in {value!r}",
-                hint="put the inner command into a script on that machine, and run it with ssh alone",
+                f"{self._where}: {{{name}}} passes through two shells, which would interpret {found[0]!r} in {value!r}",
+                hint="put the inner command into a script on that machine, and let ssh run the script directly",
             )
         return value
 

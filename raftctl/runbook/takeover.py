@@ -180,4 +180,4 @@ def _with_driver(runbook: Runbook, stage: Stage, node: int, driver: str) -> Advi
     command = command_of(stage.command)
     if isinstance(command, Command) and (runbook.node is not None or command.options.get("driver") == driver):
         return Advice("finish it", command.with_options(driver=driver))
-    return Advice(f"finish it in a context that gives node {node} the driver {driver}", command)
+    return Advice(f"set the driver of node {node} to {driver} in the context, then finish the run", command)

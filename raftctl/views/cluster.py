@@ -303,6 +303,6 @@ def cluster_warnings(observed: Observation) -> Sequence[str]:
     warnings = [f"the endpoints belong to different clusters: {', '.join(clusters)}"] if len(clusters) > 1 else []
     if len(leaders) > 1:
         warnings.append(
-            f"nodes {', '.join(map(str, leaders))} each claim to be the leader; only the one with the latest term is"
+            f"nodes {', '.join(map(str, leaders))} each claim to be the leader; the real leader has the latest term"
         )
     return warnings

@@ -176,7 +176,7 @@ BY_HAND = {
     r"restart the process of node (\d+) to start its stopped engine(, unless)?": Operator.restart,
     r"(?:start|bring back) nodes? [\d, and]*\d": Operator.start,
     r"^start (?:or restart )?its process": Operator.start,
-    r"^start its process(?=,)|start the node on a new one, empty": Operator.start_empty,
+    r"^start its process(?=,)|start the node empty on a new machine": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
     r"stop (?:every node|node (\d+)), then run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,

@@ -161,6 +161,8 @@ def test_an_error_claims_only_what_holds_for_the_whole_command(raftctl, capsys, 
     session.changes.has_changed = has_changed
     session.show_error(CtlError("refused", "refused to drain node 1", reasons=["one", "two"], unchanged=True))
     assert capsys.readouterr().err == f"error: refused to drain node 1; {claim}:\n  one\n  two\n"
+    session.show_error(CtlError("refused", "refused to drain node 1", reasons=["rule: one"], unchanged=True))
+    assert capsys.readouterr().err == f"error: refused to drain node 1; {claim}:\n  rule: one\n"
 
 
 def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(cluster, raftctl):

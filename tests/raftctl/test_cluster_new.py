@@ -205,7 +205,7 @@ def test_the_next_command_names_the_context_if_another_is_current(raftctl, here)
 
 
 def test_hosts_without_a_name_are_refused(raftctl, here):
-    assert "the name comes before the hosts" in raftctl("cluster new 10.0.0.1 10.0.0.2 10.0.0.3", code=2).err
+    assert "name before the hosts" in raftctl("cluster new 10.0.0.1 10.0.0.2 10.0.0.3", code=2).err
 
 
 @pytest.mark.parametrize("deleted", ["", "orders-3", "orders-*"])

@@ -122,7 +122,10 @@ def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl
     cluster.keys[b"raftctl/lock"] = (msgspec.json.encode(holder), 7)
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["no-lock"] == error["rule_ids"]
-    assert "gone, type on its machine: raftctl runs resume one; or, to roll it back: raftctl runs abort one" in error["hint"]
+    assert (
+        "gone, run on the machine that started it: raftctl runs resume one; or, to roll it back: raftctl runs abort one"
+        in error["hint"]
+    )
 
 
 def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):

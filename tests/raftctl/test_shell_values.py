@@ -193,5 +193,5 @@ def test_the_options_of_ssh_are_no_part_of_the_script():
 def test_a_parameter_that_two_shells_would_interpret_is_refused_before_the_first_step(cluster, raftctl, ssh):
     command = "ssh n{node} \"sudo sh -c 'systemctl {x}'\""
     error = run_step(raftctl, ssh, command, "a; b", code=3).err
-    assert "line 6: step 1: run: two shells read {x}, and would interpret ';' in 'a; b'" in error
+    assert "line 6: step 1: run: {x} passes through two shells, which would interpret ';' in 'a; b'" in error
     assert [] == calls(ssh)

@@ -55,7 +55,9 @@ def test_a_pipe_gets_the_token_alone(here):
     assert [] == list(here.glob("*.token"))
 
 
-@pytest.mark.parametrize(("line", "message"), [("token root shop", "no role 'root'"), ("token read sh#op", "does not fit")])
+@pytest.mark.parametrize(
+    ("line", "message"), [("token root shop", "no role 'root'"), ("token read sh#op", "is not allowed")]
+)
 def test_a_line_that_nodes_would_refuse_is_not_made(raftctl, here, line, message):
     assert message in raftctl(line, code=2).err
     assert [] == list(here.glob("*.token"))

@@ -57,7 +57,7 @@ def test_there_are_three_examples():
         ('[[steps]]\ndo = "command"\nrun = "echo {who}"', "unknown parameter {who}"),
         ('[[steps]]\ndo = "command"\nrun = "echo \'"', "is not a valid command"),
         ('[[steps]]\ndo = "wait"\nuntil = "tomorrow"', "until = 'tomorrow'"),
-        ('[[steps]]\ndo = "wait"\nuntil = "up"', "wait applies to the whole cluster"),
+        ('[[steps]]\ndo = "wait"\nuntil = "up"', "a wait step applies to the whole cluster"),
         ('[[steps]]\ndo = "wait"\nuntil = "healthy"\ntime-limit = "soon"', "time-limit"),
         ("steps = []", "the runbook has no steps"),
         ("", "line 1: the runbook has no steps"),

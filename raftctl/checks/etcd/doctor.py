@@ -77,7 +77,7 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     compact = Command("compact", upto=(known.etcd.revision if known and known.etcd else 0) or Placeholder("REVISION"))
     if is_full and all(0 < etcd.in_use_bytes <= QUOTA_SHARE_MAX * (etcd.quota_bytes or 0) for etcd in sizes):
         shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
-        return Advice(shrink, "to free more, begin with", compact)
+        return Advice(shrink, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
 
 
@@ -113,7 +113,7 @@ def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
             "stop the members that have started empty, and start the others with their old data",
             "if that data is lost",
             Command("backup restore", FILE),
-            "if the cluster was restored on purpose, restart its clients, and accept it",
+            "if the cluster was restored on purpose, restart its clients, then accept the lower revision",
             Command("context use", facts.context or NAME),
         )
         yield Diagnosis(severity=Severity.BAD, evidence=went_back(facts.now), fix=fix)

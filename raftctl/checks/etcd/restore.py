@@ -55,7 +55,7 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
     """Return the rule that a cluster without a quorum has stayed at the revision `planned`, as far as any command saw."""
     hint = Advice("to keep the newer data", Command("runs abort", run_id))
-    measured, wanted = f"a member has reported revision {revision}", f"no revision after {planned}, which the plan knew of"
+    measured, wanted = f"a member has reported revision {revision}", f"no revision after {planned}, the latest in the plan"
     return finding("snapshot-latest", revision <= planned, measured, wanted, hint=hint)
 
 
@@ -85,7 +85,7 @@ def left_out_stopped(listening: Mapping[int, str]) -> Finding:
     measured = (
         listed(f"node {node} runs at {url}" for node, url in listening.items())
         if listening
-        else "no member that is left out runs"
+        else "no excluded member is running"
     )
     wanted, hint = "every member that is left out or moved is stopped", "stop that member, or include it with --member"
     return finding("left-out-stopped", not listening, measured, wanted, hint=hint)

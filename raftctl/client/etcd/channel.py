@@ -55,7 +55,7 @@ _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("auth: permission denied", "forbidden", "the user needs the role root"),
     ("auth", "unauthorized", _LOGIN),
     ("unhealthy cluster", "refused", Advice("a voter is down, or returned less than 5 s ago", see("status"))),
-    ("database space exceeded", "writes_refused", Advice("for how to free space", Command("doctor"))),
+    ("database space exceeded", "writes_refused", Advice("to see how to free space", Command("doctor"))),
     ("corrupt cluster", "writes_refused", Advice("members have different data", Command("doctor"))),
     ("member not found", "node_not_found", see("nodes")),
     ("in sync with leader", "refused", Advice("wait until it has caught up", see("status"))),

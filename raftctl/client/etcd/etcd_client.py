@@ -328,7 +328,7 @@ class EtcdClient:
                     reply = _done("compact", leader, f"the history before revision {upto} is deleted already")
                     return msgspec.structs.replace(reply, changed=False)
                 if is_again and error.outcome_unknown:
-                    raise CtlError("not_observed", error.message, hint="run the command again: it is safe") from error
+                    raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
                 if not error.outcome_unknown:
                     raise
             else:

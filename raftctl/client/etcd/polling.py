@@ -294,7 +294,7 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
     node, is_empty = view.numbers[member.id], reply.status.header.revision <= 1
     rebuild = Command("rejoin-node", node)
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
-    lost = "" if is_empty else "what clients have written to it is not in the cluster"
+    lost = "" if is_empty else "anything that clients wrote to this member is not in the cluster"
     error = NodeError(
         "other_cluster", "has started without its data, and answers as a cluster of its own", Advice(advice, lost)
     )

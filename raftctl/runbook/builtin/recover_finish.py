@@ -138,7 +138,7 @@ class FinishRecovery(Runbook):
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers))
         remedy = Advice(
-            "stop that node, and type on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted)
+            "stop that node, then run on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted)
         )
         if self.params.first in strangers:  # it holds the data to go on with
             remedy = Advice(
@@ -178,7 +178,7 @@ class FinishRecovery(Runbook):
             if present.raft != named.raft:
                 measured = printable(f"node {node} is already a member at {present.raft}, so {named.raft} is ignored")
                 yield Finding(
-                    rule="addresses", verdict=Verdict.WARN, measured=measured, threshold="a free id for another node"
+                    rule="addresses", verdict=Verdict.WARN, measured=measured, threshold="an unused id for each new node"
                 )
 
     def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:

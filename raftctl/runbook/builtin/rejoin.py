@@ -362,7 +362,9 @@ class Rejoin(Runbook):
         while why := self._why_unprotected(run):
             run.note(f"{why}; repeating the previous step")
             if not again():
-                raise CtlError("refused", f"{why} again and again, so nothing was wiped", rule_ids=["one-leader"])
+                raise CtlError(
+                    "refused", f"{why} each time the step was repeated, so nothing was wiped", rule_ids=["one-leader"]
+                )
             self._protect(run)
             run.save()
 
@@ -470,7 +472,7 @@ def proof_lines(data: Mapping[str, Any]) -> list[str]:
 
 def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
     barrier = msgspec.convert(data["barrier"], BarrierReply)
-    where = data["retired_to"] or "in its data directory (the name was lost with a reply)"
+    where = data["retired_to"] or "in its data directory, under an unknown name"
     return [
         f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}",
         f"  old data:  {where} (kept on the node until you remove it)",

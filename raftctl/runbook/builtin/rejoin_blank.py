@@ -235,7 +235,9 @@ class RejoinBlank(Runbook):
             replication = observed.replication(self._target)
             if replication is not None and not replication.revert_armed:
                 self.state.allowed_again += 1
-                run.note(f"the new leader (term {observed.term}) may not admit node {self._target} yet; allowing it")
+                run.note(
+                    f"the new leader (term {observed.term}) has no permission to admit node {self._target}; granting it"
+                )
                 self._allow(run)
             if not again():
                 self._check_incarnation(run)

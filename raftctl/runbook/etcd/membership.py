@@ -134,7 +134,7 @@ def add_new(run: Run, state: ExchangeState) -> str:
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
     if member.name and "wipe" in run.progress.done:
-        message = f"{member.name} was started as {member.id:x} elsewhere, and then this run emptied its directory"
+        message = f"{member.name} was started as {member.id:x} outside this run, and then this run emptied its directory"
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):
         raise CtlError(

@@ -108,7 +108,7 @@ class EtcdRejoin(Runbook):
                 printable(
                     f"an unfinished run rebuilds {state.name} as node {self.node}, but in this context node {self.node} is {name}"
                 ),
-                hint=printable(f'number the members as that run did: member = "{state.name}" in [{place}.{self.node}]'),
+                hint=printable(f'use the same node numbers as that run: member = "{state.name}" in [{place}.{self.node}]'),
             )
         locate(session, state, self.node, self.params.driver, state.place)
         return msgspec.structs.replace(progress, facts=facts_of(state))

@@ -257,7 +257,7 @@ class EtcdRestore(Runbook):
             if node not in driven:
                 self._act(run, node, "stop load start", "stop it, load its data, and start it")
         self._await(run, "running with the new data", waiting, lambda: self._not_restored(run, started))
-        return f"all members answer for the new cluster {self._cluster_id}"
+        return f"all members belong to the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
         client, state = run.session.etcd, self.state
@@ -429,7 +429,7 @@ class EtcdRestore(Runbook):
                 raise
             hint = Advice(
                 "the users and passwords of the snapshot apply now",
-                "to continue, pass the password of that time to",
+                "to continue, pass the password that was valid in the snapshot to",
                 Command("runs resume", run.run_id),
             )
             raise CtlError(AWAITS_OPERATOR, error.message, hint=Advice(hint, error.hint)) from error
@@ -485,7 +485,7 @@ class EtcdRestore(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         clients = (
-            "need no restart, as their watches end and they list again"
+            "need no restart, because their watches end and they reload their keys"
             if data["bumped"]
             else "RESTART ALL OF THEM: the revision went back"
         )

@@ -210,7 +210,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
 
 
 def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
-    wanted, hint = "the file ends with its hash", "if it is a copy of member/snap/db, add --override snapshot-intact"
+    wanted, hint = "the file ends with its hash", "if the file is a copy of member/snap/db, add --override snapshot-intact"
     known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
     return [
         finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)

@@ -140,7 +140,7 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> 
     if status is None or status.recovering is None:
         return
     watch.rearmed += 1
-    run.note(f"the new leader (term {observed.term}) has fenced node {target}; allowing the node back again")
+    run.note(f"the new leader (term {observed.term}) has fenced node {target}; renewing the node's permission to rejoin")
     allow_revert(run, target)
 
 

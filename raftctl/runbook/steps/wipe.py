@@ -239,7 +239,7 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
             return False
         state.ran_wiped |= is_down
         if not state.retired_to:
-            raise point_of_no_return(f"node {target} was wiped, and the reply that named its old data was lost")
+            raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
         if is_down and driver.undoes_wipes:
             run.save()
             driver.stop()

@@ -245,7 +245,11 @@ def _check_until(step: StepEntry, where: str) -> None:
     if step.until is not None and step.until not in UNTIL:
         raise CtlError("config", f"{where}: until = {step.until!r} is not valid", hint=f"valid values: {', '.join(UNTIL)}")
     if step.do == "wait" and step.until in {"up", "down"}:
-        raise CtlError("config", f"{where}: wait applies to the whole cluster", hint="use until = healthy or leader")
+        raise CtlError(
+            "config",
+            f"{where}: a wait step applies to the whole cluster, so until cannot be {step.until}",
+            hint="use until = healthy or leader",
+        )
     if step.nodes is None and step.until in {"up", "down"}:
         raise CtlError("config", f"{where}: until = {step.until!r} needs nodes", hint="for example: nodes = [3]")
 
