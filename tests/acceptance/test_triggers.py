@@ -114,7 +114,7 @@ def test_elect_on_a_follower_asks_first_and_a_living_leader_is_not_deposed(share
     leader = shared.leader()
     follower = shared.followers()[0]
     problem = refused(follower.post("/v1/trigger/elect"), 409, "pre_vote_refused")
-    assert "lease" in problem["detail"]
+    assert "still hears from a leader" in problem["detail"]
     assert shared.leader() is leader
 
 
