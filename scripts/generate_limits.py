@@ -41,7 +41,7 @@ LIMITS: Final = {
         (
             "keys in one reply",
             f"{kv.LIST_MAX:,} ({kv.LIST_DEFAULT} without `limit`, {kv.PACKED_MAX:,} with `packed`), and {size(kv_replies.LIST_BYTES_MAX)}",
-            "The field `next` leads to the rest.",
+            "Pass the reply's `next` as `after` to get the remaining keys.",
         ),
         ("`Idempotency-Key`", size(commands.IDEMPOTENCY_KEY_BYTES_MAX), _REFUSED),
         (
@@ -65,7 +65,7 @@ LIMITS: Final = {
             f"{admission.CONNECTIONS_MAX:,}, or the open-file limit minus {admission.RESERVED_DESCRIPTORS} if that is less",
             (
                 f"The node closes a connection that sent nothing in its first second, or that has been idle for {admission.IDLE_S:g} s. "
-                "If there is none, the new connection gets status 503."
+                "If no such connection exists, the new connection gets status 503."
             ),
         ),
         ("unused connection", f"{connection.KEEP_ALIVE_S} s", "The node closes the connection."),
@@ -126,7 +126,7 @@ LIMITS: Final = {
             f"{state.SESSIONS_MAX:,}",
             (
                 "The cluster drops the session that has been unused longest, and its process opens a new one. "
-                "Only a call that the process was repeating raises `OutcomeUnknown`."
+                "A call raises `OutcomeUnknown` only if the process was retrying it at that moment."
             ),
         ),
     ],
