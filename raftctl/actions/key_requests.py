@@ -46,7 +46,8 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
             if not (error.is_transient or error.code in _RESTARTING or is_open):  # a refusal decides no earlier attempt
                 raise
             unknown = error if error.outcome_unknown else unknown
-            if last is None or not isinstance(error, NoTimeLeftError):  # that would say nothing about the cluster
+            was_too_late = isinstance(error, NoTimeLeftError) or error.code == "out_of_time"
+            if last is None or not was_too_late:  # such an attempt says nothing about the cluster
                 last = error
             if not session.deadline.again(every_s=0.2):
                 raise _deadline_error(last, unknown, try_for_s) from error

@@ -13,6 +13,7 @@ import pytest
 from raftctl.actions import key_requests
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
+from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import problem, timeout_of, url
 
@@ -305,3 +306,13 @@ def test_a_write_goes_on_while_every_node_is_restarting_for_a_moment(cluster, ra
     cluster.answers("/v1/kv/colour", *[problem(409, code)] * 4, method="PUT")
     raftctl("kv put colour blue")
     assert b"blue" == cluster.keys[b"colour"][0]
+
+
+def test_a_last_write_that_is_too_late_to_be_sent_does_not_hide_the_cause(cluster, raftctl, clock, monkeypatch):
+    errors = [CtlError("no_leader", "no leader is known")]
+
+    def put(*_, **__):
+        raise errors.pop() if errors else CtlError("out_of_time", "the request was not sent")
+
+    monkeypatch.setattr(HttpClusterClient, "kv_put", put)
+    assert raftctl("kv put key value -o json", code=11).error["code"] == "no_leader"
