@@ -1,5 +1,5 @@
 #!/bin/sh
-# nightly.sh CLUSTER [NODE]: purges the log on every node, and then rebuilds NODE if one is named.
+# nightly.sh CLUSTER [NODE]: rebuilds NODE if one is named, and then purges the log on every node.
 # CLUSTER is the name of both the context and the cluster. Needs jq.
 set -eu
 cluster=${1:?usage: nightly.sh CLUSTER [NODE]}
@@ -28,15 +28,16 @@ fail() {
     exit "$status"
 }
 
+# The rebuild comes first: a purge fails on a node whose engine is stopped, as after a killed run.
+if [ -n "$node" ]; then
+    ctl rejoin-node "$node" --yes --confirm "$cluster" || fail
+    jq -r '.data | "node \(.node): rebuilt, and equal to the leader at entry \(.proof.index)"' "$work/result"
+fi
+
 if ! ctl purge-log --upto snapshot --all --yes; then
     refused_by snapshot-covers || fail
     echo "A node has no snapshot yet; taking one."
     ctl trigger snapshot --all || fail
     ctl purge-log --upto snapshot --all --yes || fail
 fi
-jq -r '.data.items[] | "node \(.node): purged up to \(.effective.upto)"' "$work/result"
-
-if [ -n "$node" ]; then
-    ctl rejoin-node "$node" --yes --confirm "$cluster" || fail
-    jq -r '.data | "node \(.node): rebuilt, and equal to the leader at entry \(.proof.index)"' "$work/result"
-fi
+jq -r '.data.items[] | "node \(.node): \(if .changed then "" else "already " end)purged up to \(.effective.upto)"' "$work/result"

@@ -100,7 +100,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         others = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
-        evidence = f"{line}; its process has exited" if run.running else line
+        evidence = f"{line}; the process that ran it has exited" if run.running else line
         fix = commands or Advice(_to_take_over(run))
         if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
             fix = fix.under("once there is a quorum")  # without one, only a run that alone took it away is taken over

@@ -219,7 +219,7 @@ def run_lines(run: RunSummary | None, observed: Observation, own: str | None = N
         return [Advice("a run that was started on this machine is unfinished; to finish it", resume)] if own else []
     line = Advice(printable(run_line(run, observed)))
     if run.id == own:
-        return [Advice(line, "its process has exited; to finish it", resume)]
+        return [Advice(line, "the process that ran it has exited; to finish it", resume)]
     return [line if run.running else Advice(line, "to finish it", command_of(run.command))]
 
 
