@@ -194,7 +194,7 @@ def why_not_reached(config: NodeConfig) -> str:
     if parts.port is not None or listens_on == usual:
         return ""
     return (
-        f"advertise.management = {config.advertise.management!r} names no port, so clients are sent to {usual}, but the node listens "
+        f"advertise.management = {config.advertise.management!r} has no port, so clients are sent to {usual}, but the node listens "
         f"on {listens_on}. Unless a proxy is in between, add :{listens_on}"
     )
 

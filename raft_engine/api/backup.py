@@ -221,7 +221,11 @@ class BackupMaker:
         """
         describe = await self._begin(backup_id, confirm)
         if store.last_applied == BEFORE_LOG:
-            raise Refused(Refusal(RefusalCode.BLANK, f"node {self._me.node_id} has applied nothing yet"))
+            raise Refused(
+                Refusal(
+                    RefusalCode.BLANK, f"node {self._me.node_id} has applied nothing yet, so there is nothing to back up"
+                )
+            )
         while True:
             view, left_out = await asyncio.to_thread(
                 store.intact_view if skip_damaged else lambda: (store.present_view(), None)
@@ -286,7 +290,7 @@ class BackupMaker:
             except StorageError:
                 if self._snapshots.newest() == meta:
                     raise
-        raise StorageError("the snapshot was removed while the backup began", path="the snapshot")
+        raise StorageError("the snapshot was removed just as the backup was starting", path="the snapshot")
 
 
 def kind_of(state_machine: StateMachine) -> str:

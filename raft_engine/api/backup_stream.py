@@ -111,7 +111,7 @@ class BackupStream:
                     raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
             data = b"".join(found)
             if len(data) != min(end, self._made_bytes) - offset:
-                raise PartGoneError("another reader has already read past this part", path=_NAME)
+                raise PartGoneError("another reader has already read past this part of the backup", path=_NAME)
             return data
 
     def close(self) -> None:

@@ -316,6 +316,6 @@ def _read(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -
     while len(head) < size:
         chunk = next(chunks, None)
         if chunk is None:
-            raise Damaged("the snapshot ends inside its session table", path=f"snapshot {last_log_id}")
+            raise Damaged("the snapshot is truncated inside its session table", path=f"snapshot {last_log_id}")
         head += chunk
     return head

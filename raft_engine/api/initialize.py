@@ -54,5 +54,5 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
         log.sync()
         return True
     if state.purged == BEFORE_LOG and log.read(LogIndex(0), LogIndex(1), len(entry.record)) != [entry]:
-        raise NotAllowed(f"the log of node {me} begins with other members and ends with {state.last}")
+        raise NotAllowed(f"the log of node {me} begins with other members than those given, and ends with {state.last}")
     return False

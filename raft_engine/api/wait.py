@@ -77,7 +77,9 @@ class Wait:
             age = seen.last_quorum_acked_ms_ago
             return seen.state is ServerState.LEADER and age is not None and age <= within_ms
 
-        return await self.metrics(holds, f"leading, a quorum's answer at most {within_ms:g} ms old", look_every_s=LOOK_S)
+        return await self.metrics(
+            holds, f"leadership confirmed by a quorum within the last {within_ms:g} ms", look_every_s=LOOK_S
+        )
 
     async def state(self, *states: ServerState) -> RaftMetrics:
         """Return once this node is in one of `states`."""

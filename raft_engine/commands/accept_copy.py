@@ -127,7 +127,7 @@ def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
     for node_id in found.silent:
         yield f"node {node_id} does not answer"
     if not found.knows_members:
-        yield "the log names no members, so no other node can confirm this copy"
+        yield "the log contains no member list, so no other node can confirm this copy"
     for other in found.beside:
         newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, found.last) else ""
         yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to entry {other.last.index}{newer}"

@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
         write_moved(path, read_moved(path, Files()) | given, Files())
         note_change(path, node_id, "set-address", members=options.members)
     names = ", ".join(f"{member} at {address.raft}" for member, address in sorted(given.items()))
-    say(f"node {node_id} will look for node {names}; do the same on every node, then start them")
+    say(f"node {node_id} will now connect to node {names}; do the same on every node, then start them")
     return DONE
 
 

@@ -241,5 +241,5 @@ def _rehearse(path: Path, cluster: str, node_id: NodeId, until: LogId, options: 
         f"node {node_id} of cluster {cluster!r}: would move {', '.join(PARTS)} to {path}/retired-…, and keep vote and identity"
     )
     ends = f"; its log ends with {entry_text(known)}" if known else ""
-    print(f"it would recover until its log holds {entry_text(until)}{ends}")
+    print(f"the node would stay in recovery until its log holds {entry_text(until)}{ends}")
     return DONE

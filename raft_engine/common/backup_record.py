@@ -66,7 +66,7 @@ def decode_record(data: bytes) -> BackupRecord:
         record = _decode(data)
         has_zone = record.time.tzinfo is not None
     except (msgspec.MsgspecError, ValueError, OverflowError, RecursionError) as error:
-        raise ValueError(f"not the record of a backup: {error}") from error
+        raise ValueError(f"not a valid backup record: {error}") from error
     if not has_zone:
         raise ValueError("not a valid backup record: its time has no time zone")
     return record

@@ -27,7 +27,7 @@ def expand(text: str, base: Path | None = None) -> Path:
     if path.startswith("~"):
         home = os.path.expanduser(path)  # noqa: PTH111 (Path.expanduser needs a home to exist)
         if home.startswith("~"):
-            raise ValueError(f"{text!r}: there is no home directory of that user")
+            raise ValueError(f"{text!r}: there is no home directory for that user")
         path = home
     return (base or Path()) / path
 

@@ -56,7 +56,7 @@ def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
     if b"BEGIN TRUSTED CERTIFICATE" in data:
         return "holds a TRUSTED CERTIFICATE, a form that only OpenSSL reads", f"convert it: openssl x509 -in {file} -out NEW"
     if b"CERTIFICATE REQUEST-----" in data:
-        return "holds a certificate request", "name the certificate that the CA issued for the request"
+        return "holds a certificate request", "use the certificate that the CA issued for this request"
     if b"BEGIN PKCS7" in data or _PKCS_7.match(data):
         form = " -inform der" if _PKCS_7.match(data) else ""
         return "is a PKCS#7 file", f"convert it: openssl pkcs7{form} -in {file} -print_certs -out NEW"
@@ -64,7 +64,7 @@ def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
         return "holds a key and no certificate", "certificate and key may be swapped"
     if _PKCS_12.match(data):
         return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nokeys -out NEW"
-    return _why_not_pem(file, data, "x509") or ("holds no certificate in PEM form", "name the file of the certificate")
+    return _why_not_pem(file, data, "x509") or ("holds no certificate in PEM form", "give the path of the certificate file")
 
 
 def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
@@ -83,7 +83,10 @@ def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
         return "is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW"
     if _PKCS_12.match(data):
         return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nocerts -nodes -out NEW"
-    return _why_not_pem(file, data, "pkey") or ("holds no private key in PEM form", "name the key of the certificate")
+    return _why_not_pem(file, data, "pkey") or (
+        "holds no private key in PEM form",
+        "give the path of the certificate's private key",
+    )
 
 
 def _why_not_pem(file: str, data: bytes, command: str) -> tuple[str, str] | None:

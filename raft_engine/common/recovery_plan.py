@@ -111,7 +111,7 @@ def decode_plan(data: bytes) -> RecoveryPlan:
         plan = msgspec.convert(content, RecoveryPlan) if known == FORMAT else None
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         is_report = '"identity"' in data[:PLAN_BYTES_MAX].decode("utf-8", "replace")
-        what = "the report of a node" if is_report else "not the plan of a recovery"
+        what = "the report of a node" if is_report else "not a recovery plan"
         raise UnreadablePlanError(f"it is {what}; raftctl recover plan --to FILE writes a plan") from error
     if plan is None:
         raise UnreadablePlanError(f"it is a plan of format {known}, but this program reads format {FORMAT}")

@@ -62,7 +62,7 @@ def parse_line(line: str) -> TokenLine | None:
     if len(words) == 4 and words[3] == "-":
         words = words[:3]  # the output of sha256sum ends with a dash
     if len(words) != 3:
-        raise ValueError(f"{len(words)} words; a line is `role name sha256:HEX`")
+        raise ValueError(f"found {len(words)} words; a line is `role name sha256:HEX`")
     role, name, credential = words
     if role not in ROLES:
         raise ValueError(f"the role must be one of {', '.join(ROLES)}")

@@ -365,7 +365,7 @@ class RaftState:
             RefusalCode.PRECONDITION_FAILED,
             f"{wrong}; nothing was changed",
             self.known_leader,
-            hint="read the current status, then decide again",
+            hint="check the current status before you retry",
             extra={"expectation": which},
         )
 

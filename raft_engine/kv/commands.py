@@ -267,7 +267,7 @@ def _wire_condition(condition: Condition) -> int:
     if condition.revision is None:
         return ABSENT
     if not 0 <= condition.revision <= REVISION_MAX:
-        raise ValueError(f"{condition.revision} is not a revision; it is the index of an entry")
+        raise ValueError(f"{condition.revision} is not a revision; a revision is the index of a log entry")
     return condition.revision
 
 

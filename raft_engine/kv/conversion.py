@@ -135,7 +135,7 @@ class _Attempt:
         if changes and self._is_following:
             self._waiting.append(changes)
         if len(self._waiting) > WAITING_LAYERS_MAX:
-            raise SnapshotDeferred("the conversion cannot keep up with the writes")
+            raise SnapshotDeferred("the database format conversion cannot keep up with the writes")
 
     def finish(self) -> None:
         """Make the new file a durable copy of `source` as it is now, once `copied` is done.

@@ -185,7 +185,7 @@ class Database:
             deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
             raise Damaged(
-                "the write-ahead log has lost commits that are partly in the database file",
+                "the write-ahead log has lost commits that were only partly copied to the database file",
                 path=str(self.path),
                 hint=REBUILD_HINT,
             )

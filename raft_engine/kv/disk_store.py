@@ -386,7 +386,7 @@ class DiskStore(KeyValueStore, SendsFile):
         if self.damage:
             raise Damaged(self.damage, path=str(self._directory), hint=REBUILD_HINT)
         if self._now.database.meta.format != new_format():
-            raise SnapshotDeferred("the database is not converted yet")
+            raise SnapshotDeferred("the database is not converted to the new format yet")
         with self._gate:
             is_in_file = self._after_commit(Database.complete_file)
             for_digest = self._add_view(self.last_applied)
@@ -430,7 +430,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
         """Return the alarms for a database without page checksums, and for a write-ahead log that cannot shrink."""
         found, wal = [], self._now.database.wal
-        unchecked = "the database has no page checksums yet, so damage can hide a key"
+        unchecked = "the database has no page checksums yet, so damage can hide a key without being detected"
         if new_format() != FORMAT:
             found.append(Alarm("state_unchecked", f"{unchecked}: APSW lacks SQLite's checksum VFS", WHEEL_HINT, node_id))
         elif self._converter is not None and self._converter.obstacle and not self.verifies_absence:
@@ -629,7 +629,7 @@ class DiskStore(KeyValueStore, SendsFile):
         if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
             why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"
             for view in self._open_views():
-                logger.warning("a backup, digest or transfer is cancelled: %s", why)
+                logger.warning("a backup, digest or transfer is cancelled to free disk space: %s", why)
                 view.revoke(why)
             database.shrink()
         elif self._held and self._holds_too_much(database):

@@ -126,10 +126,13 @@ class HeldDatabase:
         try:
             self._use_copy(self._copy_bytes)
         except SnapshotDeferred as error:
-            logger.warning("a slow transfer of the database continues without a copy: %s", error)
+            logger.warning(
+                "no temporary copy could be made for a slow snapshot transfer, so it keeps reading the live database: %s",
+                error,
+            )
         except RaftError as error:
             if self._view.is_open:
-                logger.warning("a slow transfer of the database is abandoned: %s", error)
+                logger.warning("a slow snapshot transfer of the database was aborted: %s", error)
             self.close()
 
     def _copy_bytes(self, _path: Path, descriptor: int) -> None:
@@ -180,10 +183,11 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
     """
     with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
         if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
-            raise Damaged("the database has other tables than a key-value store", path=str(path))
+            raise Damaged("the database has other tables than those of a key-value store", path=str(path))
         if pinned.last_applied != last_log_id:
             raise Damaged(
-                f"the database holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path)
+                f"the database holds the state after entry {pinned.last_applied}, but entry {last_log_id} was expected",
+                path=str(path),
             )
         require_cluster(pinned.meta, cluster_id, path)
         pinned.check_structure()

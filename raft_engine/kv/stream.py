@@ -146,14 +146,16 @@ def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBl
 def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> Iterator[KeyBlock | RememberedBlock]:
     head = _decode_head(next(blocks, b""), where)
     if head.last_log_id != last_log_id:
-        raise Damaged(f"it holds the state after {head.last_log_id}", path=where)
+        raise Damaged(
+            f"the snapshot holds the state after entry {head.last_log_id}, which is not the expected entry", path=where
+        )
     key_count = remembered_count = 0
     last_key = b""
     for block in map(_decode, blocks):
         if isinstance(block, KeyBlock):
             keys = [last_key, *[row[0] for row in block.rows]]
             if any(map(operator.ge, keys, keys[1:])):
-                raise Damaged("its keys are not in order", path=where)
+                raise Damaged("the snapshot's keys are not in order", path=where)
             last_key = keys[-1]
             key_count += len(block.rows)
         elif isinstance(block, RememberedBlock):
@@ -164,7 +166,7 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
     if (key_count, remembered_count) != (head.key_count, head.remembered_count):
         keys_found = f"{key_count} of {head.key_count} keys"
         remembered_found = f"{remembered_count} of {head.remembered_count} idempotency keys"
-        raise Damaged(f"it is cut short: it has {keys_found} and {remembered_found}", path=where)
+        raise Damaged(f"the snapshot is cut short: it has {keys_found} and {remembered_found}", path=where)
 
 
 def _decode_head(block: bytes, where: str) -> Head:

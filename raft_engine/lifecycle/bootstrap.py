@@ -91,7 +91,7 @@ class BootstrapResponder:
         me = PeerId(identity.node_id, identity.incarnation)
         state = bootstrap_state(identity)
         if not request.membership.is_voter(me):
-            return self._reply(f"the configuration to prepare does not name {me}")
+            return self._reply(f"the list of initial members does not name {me}")
         if state is BootstrapState.STARTED and identity.cluster_id != request.cluster_id:
             return self._reply("belongs to a started cluster")
         if state is BootstrapState.PREPARED and identity.cluster_id != request.cluster_id:
@@ -217,7 +217,7 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
     ]
     if started:
         detail = f"{names(started)} already started in this cluster"
-        raise NotAllowed(detail, "finish it: repeat init with the same members")
+        raise NotAllowed(detail, "to finish forming the cluster, repeat init with the same members")
     await _ask_all(members, BootstrapAbort(cluster, identity.cluster_id), ask)
 
 
@@ -264,7 +264,9 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
         return first.cluster_id, first.membership
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
-    raise InitializeError("prepared_for_another", f"{names(sorted(begun))} prepared for other initial members", ABORT_HINT)
+    raise InitializeError(
+        "prepared_for_another", f"{names(sorted(begun))} prepared for a different set of initial members", ABORT_HINT
+    )
 
 
 def _is_of(

@@ -100,7 +100,7 @@ class CopiedDirectory:
         if refusals[0]:
             hint = Hint(
                 "stop this node and restore the directory that it last ran on",
-                run("if the leader still fences it", "raftctl transfer-leader"),
+                run("if the leader still reports this node as fenced", "raftctl transfer-leader"),
                 "if that directory is lost, bring up a quorum of the other voters, move this data directory away, start it with an empty one",
                 run("then", "raftctl rejoin-node", node_id, "--blank"),
                 run("without such a quorum", "raftctl recover plan"),
@@ -178,7 +178,9 @@ class CopiedDirectory:
                 if claims is None and await self._is_alone():
                     return self.judge(seen, {})
                 members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
-                return Verdict(waits_for=f"an operator: this copy does not know the membership of node {members}")
+                return Verdict(
+                    waits_for=f"an operator to act, because this copy does not know the membership of node {members}"
+                )
             verdict = self.judge(seen, answers)
             if verdict.hard_state is None:
                 break

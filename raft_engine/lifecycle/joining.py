@@ -80,7 +80,7 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
         ):
             blank = [] if identity is not None and identity.has_promised else ["--blank"]
             raise WouldLose(
-                f"node {reply.node_id} of cluster {reply.cluster_id[:8]} runs, and has a member at {own}: "
+                f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
                 "there would be two clusters; nothing was changed",
                 path=str(site.directory),
                 hint=Hint(

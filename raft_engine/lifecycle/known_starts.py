@@ -60,5 +60,5 @@ class KnownStarts:
             try:
                 await asyncio.to_thread(self._data_dir.keep_known_boots, *now)
             except RaftError as error:
-                logger.warning("the boot ids of the peers could not be stored: %s", error)
+                logger.warning("the record of the peers' restarts could not be saved: %s", error)
                 return

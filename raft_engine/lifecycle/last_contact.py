@@ -41,7 +41,7 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
                 if contact is not None:
                     await asyncio.to_thread(save_contact, data_dir.path, contact, Files())
             except (RaftError, OSError) as error:
-                logger.debug("the last contact could not be recorded: %s", error)
+                logger.debug("the time of the last contact with the cluster could not be saved: %s", error)
     finally:
         over.cancel()
 

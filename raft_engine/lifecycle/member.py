@@ -274,7 +274,7 @@ class Member:
         data.
         """
         async with self._lock:
-            await self._stop("the data of this node is replaced")
+            await self._stop("the data of this node is being replaced")
             try:
                 await asyncio.to_thread(self.data_dir.start_anew, replace)
                 self._boots.refused_by.clear()  # they refused the old incarnation
@@ -556,7 +556,7 @@ class Member:
         async with self._lock:
             if self.raft is None:
                 return
-            await self._stop("the cluster is formed: the engine restarts")
+            await self._stop("the engine is restarting because the cluster has just been formed")
             try:
                 await self._start()
             except (RaftError, OSError) as error:

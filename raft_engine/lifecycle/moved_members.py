@@ -32,7 +32,7 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
             node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address
         }
         if nodes and not differing and seen.membership == seen.committed_membership:
-            logger.info("the cluster knows the new addresses of node %s", ", ".join(map(str, sorted(moved))))
+            logger.info("the cluster's membership now has the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:
             # another change is in progress, or another leader makes this one

@@ -222,7 +222,9 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
     path = str(site.directory)
     again = "plan again, with a new report of this node: raft-engine inspect DIR -o json, then raftctl recover plan"
     if plan.cluster != site.cluster:
-        raise ExpectationFailed(f"the plan is for cluster {plan.cluster!r}, this is {site.cluster!r}", path=path)
+        raise ExpectationFailed(
+            f"the plan is for cluster {plan.cluster!r}, but this node belongs to {site.cluster!r}", path=path
+        )
     survivor = plan.survivor(site.node_id)
     if survivor is None:
         if identity is not None and identity.has_promised:
@@ -233,7 +235,9 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
             )
         return
     if identity is None or (identity.cluster_id, identity.incarnation) != (plan.old_cluster_id, survivor.incarnation):
-        raise ExpectationFailed("this is not the directory that was reported; nothing was changed", path=path, hint=again)
+        raise ExpectationFailed(
+            "this is not the directory that was reported for the recovery plan; nothing was changed", path=path, hint=again
+        )
     if identity.boot_count != survivor.boot_count:
         raise ExpectationFailed(
             f"the node was started after its report was made (boot {identity.boot_count}, not {survivor.boot_count}), "

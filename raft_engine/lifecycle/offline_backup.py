@@ -110,7 +110,7 @@ def _identity_of(directory: Path, files: Files) -> Identity:
     """
     found = load_identity(directory, files) or load_identity(directory.resolve().parent, files)
     if found is None:
-        raise StorageError("its identity is missing, so its cluster is not known", path=str(directory))
+        raise StorageError("the directory's identity file is missing, so its cluster is not known", path=str(directory))
     return found
 
 

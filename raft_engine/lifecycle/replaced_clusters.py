@@ -61,4 +61,4 @@ class ReplacedClusters:
         try:
             await asyncio.to_thread(self._data_dir.keep_replaced, replaced)
         except RaftError as error:
-            logger.warning("the replaced clusters could not be stored: %s", error)
+            logger.warning("the list of clusters that this one replaced could not be saved: %s", error)

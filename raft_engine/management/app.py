@@ -204,7 +204,7 @@ class ManagementApp:
         if error.status_code == 405:
             found = [route for route in self._routes if route.matches(scope)[0] is Match.PARTIAL]
             allowed = sorted({"OPTIONS", *(method for route in found for method in route.methods or ())})
-            detail = f"{scope['method']} is not a method of this path"
+            detail = f"{scope['method']} is not allowed for this path"
             return ProblemError("method_not_allowed", detail, headers=((b"allow", ", ".join(allowed).encode()),))
         return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
 
@@ -271,7 +271,7 @@ class _Row:
         expect = read_expectation(call.query)
         if expect is not None:
             if decoded.expect is not None:
-                raise malformed("expect is in the query and in the body", "send it only once")
+                raise malformed("`expect` was given both in the query and in the body", "send it only once")
             decoded = msgspec.structs.replace(decoded, expect=expect)
         call = msgspec.structs.replace(call, body=decoded)
         key = idempotency_key(call.fields)

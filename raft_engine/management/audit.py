@@ -200,7 +200,7 @@ class AuditLog:
         appending = self._start(self._append(line))
         if (await asyncio.wait([appending], timeout=WRITE_S))[0]:
             return appending.result()
-        self._warn("the disk has not answered for a second")
+        self._warn("the disk has not responded for one second")
         return False
 
     async def _append(self, line: bytes, *, warns: bool = True) -> bool:
@@ -217,7 +217,7 @@ class AuditLog:
 
     def _warn(self, why: str) -> None:
         detail = f"changes are missing in {FILE_NAME}: {why}; the node's log has the missing lines"
-        alarm = Alarm("audit_not_written", detail, "free space, or check the data directory", self._node_id)
+        alarm = Alarm("audit_not_written", detail, "free disk space, or check the data directory", self._node_id)
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)

@@ -139,7 +139,7 @@ class Context:
         unmet = unmet_expectation(expectation_of(expect), metrics_of(self.node))
         if unmet is not None:
             raise ProblemError(
-                RefusalCode.PRECONDITION_FAILED.value, unmet, hint="read the current status, then decide again"
+                RefusalCode.PRECONDITION_FAILED.value, unmet, hint="check the current status before you retry"
             )
 
     def standing(self, *, fresh: bool = False) -> HeaderList:

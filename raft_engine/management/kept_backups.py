@@ -131,7 +131,7 @@ class KeptBackups:
             raise ProblemError(
                 "busy",
                 f"backup {before.id} is being created or read",
-                hint=f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after its last request",
+                hint=f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after the last request for that backup",
             )
         self._kept = kept = KeptBackup(make)
         if self._looking is None:

@@ -83,8 +83,8 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.NO_SNAPSHOT: Row(409, "There is no snapshot"),
     RefusalCode.BEYOND_SNAPSHOT: Row(422, "The snapshot does not cover these entries"),
     RefusalCode.SNAPSHOT_DEFERRED: Row(409, "The state machine deferred the snapshot"),
-    RefusalCode.QUORUM_IMPOSSIBLE: Row(409, "The remaining voters are too few"),
-    RefusalCode.LEADERSHIP_LOST: Row(503, "The node lost its leadership meanwhile", 1),
+    RefusalCode.QUORUM_IMPOSSIBLE: Row(409, "Too few voters would remain"),
+    RefusalCode.LEADERSHIP_LOST: Row(503, "The node lost its leadership during the request", 1),
     RefusalCode.LEARNER_NOT_FOUND: Row(409, "A voter must have been a learner first"),
     RefusalCode.EMPTY_MEMBERSHIP: Row(409, "A cluster needs a voter"),
     RefusalCode.CHANGE_IN_PROGRESS: Row(409, "A membership change is in progress"),
@@ -125,7 +125,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "internal": Row(500, "A bug in this program"),
     # calls of a replicated class
     "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
-    "unknown_call": Row(422, "No member's class accepts this call; nothing was changed"),
+    "unknown_call": Row(422, "No member's replicated class accepts this call; nothing was changed"),
     "not_yet_supported": Row(409, "A member could not carry out this call exactly; nothing was changed"),
     "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
     # invalid requests
@@ -141,7 +141,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "not_supported": Row(501, "This node does not support this request"),
     "not_available": Row(404, "Not part of this version"),
     "key_not_found": Row(404, "No such key"),
-    "method_not_allowed": Row(405, "The path does not have this method"),
+    "method_not_allowed": Row(405, "This method is not allowed for this path"),
     "idempotency_key_in_use": Row(409, "A request with this Idempotency-Key is in progress", 1),
     "too_large": Row(413, "The body is too large"),
     "unsupported_media_type": Row(415, "The body must be application/json"),
@@ -281,7 +281,9 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
 def _usual_hint(code: str, leader: schema.LeaderBody | None) -> str:
     """Return the hint for an error that has none."""
     if code == RefusalCode.NOT_LEADER and leader is not None and leader.management:
-        return f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a mutation is redirected there"
+        return (
+            f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a write request is redirected there"
+        )
     return PROBLEMS[code].hint
 
 

@@ -136,7 +136,7 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
     if fields.origin is not None:
         raise ProblemError("origin_refused", "the request has an Origin header; web pages may not use this endpoint")
     if fields.sec_fetch_site == b"cross-site" and fields.sec_fetch_user != b"?1":
-        detail = "a page of another site caused this request; only links that a user follows are answered"
+        detail = "this cross-site request is refused; from another site, only links that a user follows are allowed"
         raise ProblemError("origin_refused", detail)
     if fields.host is None:
         if is_1_0:
@@ -168,7 +168,7 @@ def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
     if meant is not None and meant != b"%d" % node_id:
         raise ProblemError(
             "other_node",
-            f"the request is meant for node {printable(meant.decode('latin-1'))}, this is node {node_id}",
+            f"the request is meant for node {printable(meant.decode('latin-1'))}, but this is node {node_id}",
             hint="use the node's own address; through a load balancer, repeat the request",
         )
 
@@ -190,7 +190,7 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
         if name not in known:
             raise ProblemError(
                 "unknown_parameter",
-                f"{printable(name)} is not a query parameter here",
+                f"{printable(name)} is not a query parameter of this path",
                 hint=f"known: {', '.join(sorted(known))}" if known else "this path takes no query parameters",
             )
         if name in values:

@@ -70,7 +70,8 @@ def check_absence_is_proved(store: KeyValueStore) -> None:
     """
     if store.known_damage.reason and not store.verifies_absence:
         raise Damaged(
-            f"it is not known which keys are absent, because {store.known_damage.reason}", path="the key-value store"
+            f"it is not known which keys are absent and which are lost, because {store.known_damage.reason}",
+            path="the key-value store",
         )
 
 

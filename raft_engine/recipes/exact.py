@@ -127,7 +127,7 @@ class Foreign:
 
     def __call__(self) -> None:
         """Raise an error. This method lets a `defaultdict` take the object as its factory."""
-        raise LookupError(f"the program no longer has {self.shape}")
+        raise LookupError(f"this version of the application no longer defines {self.shape}")
 
 
 def is_plain(value: object) -> bool:
@@ -403,7 +403,7 @@ class Reader:
             if self._wanted is not None and stack and len(parts) > 2 * SLICE and stack[-1][0].kind.fill is not None:
                 del parts[SLICE : SLICE + (len(parts) - SLICE) // 2 * 2]
         if stack:
-            raise ValueError("the data ends inside a value")
+            raise ValueError("the data is truncated in the middle of a value")
 
     def _other(self, token: list[Any]) -> list[Any]:
         """Return the values of one of the rarer tokens."""
@@ -424,7 +424,7 @@ class Reader:
             found = self._names.find(token[1])
             if found is None and not self._is_lenient:
                 found = Foreign(token[1], [])
-                self.foreign.append((found, f"the program no longer has {token[1]}"))
+                self.foreign.append((found, f"the application no longer defines {token[1]}"))
             return [found]
         if token[0] != SHAPE:
             raise ValueError(f"unknown token {token[0]!r}")
@@ -436,7 +436,7 @@ class Reader:
         cls: Any = self._names.find(shape.name or shape.kind.name) or (shape.name and self._renamed(shape))
         kind = kind_of(cls) if isinstance(cls, type) else None
         if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:
-            shape.problem = f"the program no longer has the class {shape.name or shape.kind.name}"
+            shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
             return shape
         assert kind is not None, "it equals a kind"
         if shape.name is not None:
@@ -552,4 +552,4 @@ def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
             yield bytes(data[4:end])
             del data[:end]
     if data:
-        raise ValueError("the data ends inside a frame")
+        raise ValueError("the data is truncated in the middle of a frame")

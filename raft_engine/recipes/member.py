@@ -197,7 +197,9 @@ def _as_problems() -> Iterator[None]:
     try:
         yield
     except PlainOnly as error:  # a member of 0.3.0 refuses an exact call with the same code
-        raise ProblemError("malformed", str(error), hint="send the call in its plain form") from error
+        raise ProblemError(
+            "malformed", str(error), hint="send the call in the plain encoding, which 0.3.0 also uses"
+        ) from error
     except NoSuchCall as error:
         raise ProblemError("unknown_call", str(error)) from error
     except NotYetSupported as error:

@@ -248,7 +248,7 @@ class Check:
             if problem := self._problem_of_object(found):
                 return problem
         wrong = [parameter for parameter, value in arguments.items() if not self._fits(value, signature.types[parameter])]
-        return f"{wrong[0]} of {name} does not take this value" if wrong else ""
+        return f"the argument {wrong[0]} of {name} does not take this value" if wrong else ""
 
     def _record(self, found: Foreign) -> Record | None:
         name = isinstance(found.shape, Shape) and found.shape.name and self._own_name(found.shape.name)
@@ -270,7 +270,7 @@ class Check:
             if name not in types and mark == NEEDED:
                 return f"{shape.name} has no field {name}"
             if name in types and mark != DEFAULT and not self._fits(value, types[name]):
-                return f"{name} of {shape.name} does not take this value"
+                return f"the field {name} of {shape.name} does not take this value"
         missing = [name for name in record.fields.required if name not in shape.fields]
         return f"{shape.name} requires {', '.join(missing)}" if missing else ""
 

@@ -482,7 +482,9 @@ class Replicated(ServedMachine):
         except (RaftError, OSError, MemoryError):  # these are not about the content
             raise
         except Exception as error:
-            raise Damaged(f"it is not a state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}") from error
+            raise Damaged(
+                f"the snapshot is not a state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}"
+            ) from error
 
 
 async def _raise(error: Exception) -> None:

@@ -63,7 +63,7 @@ _PLAIN: Final = "?"
 _ABSENT: Final = object()
 _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
-_LOST_HINT: Final = "start this node with a version of the class that has it"
+_LOST_HINT: Final = "start this node with a version of the class that has this attribute"
 
 Methods = Mapping[str, Method[..., Any]]
 
@@ -318,7 +318,7 @@ class State:
         data = b"".join(writer.finish())
         if len(data) > FIRST_VALUES_BYTES_MAX:
             logger.warning(
-                "the first values of %s are too large to be recorded, so no later version may change them",
+                "the initial attribute values of %s are too large to be recorded, so no later version may change them",
                 self.owner,
             )
         return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))

@@ -17,7 +17,7 @@ from raft_engine.runtime.deadlines import Deadlines
 
 T = TypeVar("T")
 
-_OVER = "the event loop on which this engine was opened has ended, and the engine with it"
+_OVER = "the event loop on which this engine was opened has ended, so the engine has stopped"
 _FORKED = (
     "this process was forked from the one that opened the engine, and has no engine; "
     "use raft_engine.connect here, or raft_engine.sync.connect without asyncio"

@@ -95,7 +95,7 @@ class Points:
             hint = "free space on the disk of this node; the leader then sends the snapshot again"
         elif rejection.damaged_count > 1:
             hint = Hint(
-                run("let another node send it", "raftctl transfer-leader"),
+                run("let another node send the snapshot", "raftctl transfer-leader"),
                 "if that snapshot is rejected too, check the disk of this node",
             )
         else:

@@ -42,7 +42,7 @@ class Workers(ThreadPoolExecutor):
         future: Future[T] = Future()
         with self._gate:
             if self._is_over:
-                raise RuntimeError("these threads were shut down")
+                raise RuntimeError("the I/O threads were shut down")
             self._jobs.put((future, lambda: fn(*args, **kwargs)))
             if not self._idle.acquire(blocking=False) and len(self._started) < self._count:
                 self._started.append(Thread(target=self._work, name=f"{self._name}-{len(self._started)}", daemon=True))

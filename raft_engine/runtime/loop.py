@@ -518,7 +518,7 @@ class EngineLoop:
         try:
             metrics = self._engine.metrics(now_ms())
         except Exception:
-            logger.exception("the final metrics of the engine are outdated")
+            logger.exception("the engine's metrics could not be collected as it stopped, so its status shows earlier values")
             metrics = self.watch.latest
         alarms = metrics.alarms
         if self.fatal is not None:

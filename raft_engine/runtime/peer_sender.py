@@ -159,7 +159,7 @@ class PeerSender:
                 self.restart()
             elif isinstance(result, StorageError):
                 self.restart()
-                self._broken(self._target, f"its next entries cannot be read: {result}")
+                self._broken(self._target, f"the next entries to send to it cannot be read: {result}")
             else:
                 self._send(command, result, bytes_of(result))
                 self._send_waiting()

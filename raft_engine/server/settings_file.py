@@ -69,7 +69,7 @@ class SettingsFile:
         if found is None:
             return present
         if found != present:
-            logger.info("the engine uses the settings in %s", self._path)
+            logger.info("the engine now uses the changed settings in %s", self._path)
         return found
 
     async def _read(self, present: NodeConfig | None) -> NodeConfig | None:

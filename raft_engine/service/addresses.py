@@ -29,7 +29,7 @@ def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) 
     return [
         Alarm(
             "address_differs",
-            f"open_raft names {given[node_id].raft} for node {node_id}, but the cluster has {known.raft} and keeps using that address",
+            f"open_raft() was given {given[node_id].raft} for node {node_id}, but the cluster keeps using its stored address {known.raft}",
             Hint(run("if the node has moved", "raftctl member set-address", f"{node_id}={given[node_id].raft},URL")),
             node_id,
         )

@@ -96,7 +96,7 @@ class Forwarder:
             if isinstance(attempt.trouble, TransportError):
                 cause = cause or str(attempt.trouble)
             because = f": {cause}" if cause else ""
-            raise self._no_leader(f"no leader took the write in time{because}; the write was not applied") from error
+            raise self._no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
         finally:
             self._results.end(number)
 

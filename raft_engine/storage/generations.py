@@ -160,5 +160,5 @@ def _foreign(path: Path, generation: str, stored: Generations) -> Damaged:
         f"this is an old log (generation {generation or 'none'}): the node continued with another one ({stored.generation}), and entries "
         "that it acknowledged are missing here",
         path=str(path / LOG_DIRECTORY),
-        hint=Hint("restore the log that was in its place, unless it is lost", REBUILD_NODE_HINT),
+        hint=Hint("put back the log that the node last used, unless it is lost", REBUILD_NODE_HINT),
     )

@@ -130,7 +130,9 @@ def _decode(value: bytes, path: Path) -> tuple[HardState, Generations]:
     try:
         return _decoder.decode(value), _generations_decoder.decode(value)
     except UNREADABLE as error:
-        raise Damaged(f"the hard state cannot be read: {error}", path=str(path), hint=NEW_INCARNATION_HINT) from error
+        raise Damaged(
+            f"the hard state (term and vote) cannot be read: {error}", path=str(path), hint=NEW_INCARNATION_HINT
+        ) from error
 
 
 def _bounded(hard_state: HardState) -> HardState:

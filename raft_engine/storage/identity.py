@@ -123,9 +123,11 @@ def decode_identity(data: bytes, path: str) -> Identity:
     try:
         identity = checksummed_json.decode(data, "identity", Identity, newest=FORMAT, path=path)
     except UNREADABLE as error:
-        raise Damaged(f"the identity cannot be read: {error}", path=path, hint=NEW_INCARNATION_HINT) from error
+        raise Damaged(f"the identity file cannot be read: {error}", path=path, hint=NEW_INCARNATION_HINT) from error
     if identity is None:
-        raise Damaged("checksum of the identity does not match: the file was altered", path=path, hint=NEW_INCARNATION_HINT)
+        raise Damaged(
+            "checksum of the identity file does not match: the file was altered", path=path, hint=NEW_INCARNATION_HINT
+        )
     return identity
 
 

@@ -119,7 +119,7 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
         raise Damaged("the snapshot is cut short", path=path, offset=size - _TRAILER.size)
     mark, _count, whole, _crc = _TRAILER.unpack(trailer)
     if mark != _TRAILER_MARK or whole != size:
-        raise Damaged("the snapshot does not end with its trailer", path=path, offset=size - _TRAILER.size)
+        raise Damaged("the snapshot does not end with a valid trailer", path=path, offset=size - _TRAILER.size)
     return meta
 
 
@@ -205,7 +205,7 @@ def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMe
     """Return as `_read_header`, but refuse a point: it must never pass for an empty state."""
     meta, header = _read_header(read_at, size, path)
     if meta.is_point:
-        raise Damaged("the snapshot is a point, and has no data", path=path, offset=0)
+        raise Damaged("the snapshot is a point (a checkpoint), and has no data", path=path, offset=0)
     return meta, header
 
 

@@ -175,7 +175,7 @@ class FrameReader:
         if version != WIRE_VERSION:
             raise TransportError(f"wire version {version} is not known to this program (it speaks {WIRE_VERSION})")
         if prefix != self._prefix:
-            raise Misaddressed(f"frame is from and for {_describe(prefix)}, expected {_describe(self._prefix)}")
+            raise Misaddressed(f"frame is misaddressed: it has {_describe(prefix)}, expected {_describe(self._prefix)}")
         if kind >= len(_KINDS):
             raise TransportError(f"unknown message kind {kind}")
         return _decode_body(kind, frame[HEADER_BYTES:body_end], frame[body_end:])

@@ -129,7 +129,7 @@ class Connection(asyncio.Protocol):
         self.flush()
         if self.is_open and self._transport:
             end_sending(self._transport)
-        self._loop.call_later(within_s, self.abort, "the peer has a newer connection")
+        self._loop.call_later(within_s, self.abort, "the peer opened a newer connection")
 
     def abort(self, reason: str) -> None:
         """Close at once and drop queued frames; `on_lost` follows. A connection that is not

@@ -66,7 +66,7 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     peers_out = client_context(own, checks_host=False, least=least, accept_expired=True)
     if error := _rehearse(peers_in, peers_out):
         why = explain(error, str(settings.cert), own=own, theirs=own.chain[0])
-        raise TlsFileError(f"other nodes would refuse this one: {why.detail}", why.hint)
+        raise TlsFileError(f"other nodes would refuse this node's certificate: {why.detail}", why.hint)
     if own.authorities == own.chain[:1] and own.chain[0].issuer != own.chain[0].subject:
         raise TlsFileError(
             f"{settings.ca} holds the certificate of this node instead of a CA",
@@ -211,7 +211,9 @@ class NodeTls:
         own = None if self.loaded is None else self.loaded.own
         if isinstance(error, PlaintextError):
             why = Explanation(
-                "plaintext", f"{other} does not use TLS", "enable TLS on that node too, or allow both with tls.mode"
+                "plaintext",
+                f"{other} does not use TLS",
+                "enable TLS on that node too, or also accept plaintext with tls.mode",
             )
         else:
             why = explain(error, other, own=own)

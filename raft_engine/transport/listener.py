@@ -184,7 +184,7 @@ class Listener:
         else:
             return
         self._log.warn(
-            "too many inbound connections", f"closing connections without a handshake, such as one from {oldest.host}"
+            "too many inbound connections", f"closing connections that sent no handshake, such as one from {oldest.host}"
         )
         oldest.abort("too many connections")
 
@@ -288,9 +288,9 @@ class Listener:
         older = self._by_peer.pop(peer, None)
         if older and (connection.certificate or older[0].certificate) and self._starts.get(older[0]) == hello.boots:
             # The peer has replaced the connection, and its last messages may still be on their way.
-            asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older[0].abort, "the peer has a newer connection")
+            asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older[0].abort, "the peer opened a newer connection")
         elif older:
-            older[0].abort("the peer has a newer connection")
+            older[0].abort("the peer opened a newer connection")
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
         self._starts[connection] = hello.boots
         receive = functools.partial(self._reporter.frame_received, FrameReader(peer, me), peer)
@@ -367,4 +367,4 @@ def _refusal_of_plaintext() -> bytes:
 
 
 def _refuse_more(_frame: bytes) -> None:
-    raise TransportError("a second request on a bootstrap connection")
+    raise TransportError("an unexpected second request arrived on a bootstrap connection")

@@ -61,5 +61,7 @@ class Renewal:
         for link in list(self._links()):
             if link.is_outdated and (why := await link.renew()):
                 is_done = False
-                self._log.warn("a connection keeps its earlier TLS settings", why, link.peer)
+                self._log.warn(
+                    "a connection could not switch to the new TLS settings and keeps the earlier ones", why, link.peer
+                )
         return is_done

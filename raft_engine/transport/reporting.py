@@ -76,7 +76,7 @@ class Reporter:
             message = reader.decode(frame)
         except Misaddressed as error:
             self.misaddressed_count += 1
-            self._log.warn("a message for another incarnation is dropped", str(error), sender)
+            self._log.warn("a message for another incarnation of this node is dropped", str(error), sender)
             return
         if counts is None or counts(message):
             self.message_received(sender, message)

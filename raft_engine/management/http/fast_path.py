@@ -397,7 +397,7 @@ class Slot:
         node = self.fast_path.context.node
         self.is_next, self.begun, self.reply = True, self.fast_path.now(), None
         if node.raft is not self.raft or node.security is not self.security:
-            detail = "the engine or the tokens have changed while earlier replies were not read"
+            detail = "the engine or the tokens changed while this request waited for the client to read earlier replies"
             problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
             self.reply = self.fast_path.problem("GET", problem)
         elif node.store.is_slow and not node.store.is_cached(self.key):

@@ -204,7 +204,7 @@ class ParsingConnection(HttpToolsProtocol):
         3.2.2).
         """
         if b"#" in self.url:
-            self._stop(malformed("the path has a #", "in a key, write it as %23"))
+            self._stop(malformed("the path has a #", "in a key, write # as %23"))
         scheme, found, rest = self.url.partition(b"://")
         if not found or scheme.lower() not in {b"http", b"https"}:
             return

@@ -137,7 +137,7 @@ async def drop(call: Call) -> Reply:
 async def new_cluster(call: Call) -> Reply:
     body: schema.NewClusterRequest = call.body
     if body.offset + len(body.data) > body.size_bytes:
-        raise malformed("the part goes beyond size_bytes")
+        raise malformed("the uploaded part extends past the backup's size_bytes")
     async with call.context.lifecycle_lock:
         call.context.check_expectation(body.expect)
         received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))

@@ -57,7 +57,9 @@ async def digest(call: Call) -> Reply:
     if not value.done():
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
     if value.cancelled():
-        raise _no_digest(asked.log_id.index, "newer requests replaced it before it was computed, or the engine was stopped")
+        raise _no_digest(
+            asked.log_id.index, "newer requests replaced this digest before it was computed, or the engine was stopped"
+        )
     return json_reply(schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program))
 
 

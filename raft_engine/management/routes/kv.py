@@ -150,11 +150,12 @@ class KeyValueRoutes:
         repeat_key = idempotency_key(fields)
         if fields.content_range is not None:  # RFC 9110 14.5
             raise malformed(
-                "a value is always written as a whole, but Content-Range requests a part", "send the whole value without it"
+                "a value is always written as a whole, but Content-Range requests a part",
+                "send the whole value, without Content-Range",
             )
         if media_type(fields).startswith(b"multipart/"):  # what `curl -F` sends
             raise malformed(
-                "the body is a form with parts, which would become the value",
+                "the body is a multipart form, which would be stored whole as the value",
                 "send the value itself: curl -T FILE, without -F",
             )
         value = await read_body(receive, fields, VALUE_BYTES_MAX)
@@ -251,9 +252,11 @@ class KeyValueRoutes:
             else:
                 problem = condition_failed(ConditionFailed(key, revision))
                 if wanted.if_match is not None and b"%d" % (revision or 0) in wanted.if_match.weak:
-                    problem.hint = f'a weak tag never matches; proxies that compress add the W/: send If-Match: "{revision}"'
+                    problem.hint = (
+                        f'a weak ETag (W/, added by compressing proxies) never matches; send If-Match: "{revision}"'
+                    )
                 raise problem
-        detail = "the key changed repeatedly; nothing was written"
+        detail = "other writes kept changing the key; nothing was written"
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 
     async def _write(self, data: bytes, timeout_s: float) -> WriteOutcome:

@@ -111,7 +111,7 @@ def condition_failed(result: ConditionFailed) -> ProblemError:
     return ProblemError(
         RefusalCode.PRECONDITION_FAILED.value,
         f"the key is {now}; nothing was written",
-        hint="read the key, then decide again",
+        hint="read the key again before you retry",
         headers=() if result.revision is None else ((b"etag", b'"%d"' % result.revision),),
         key=result.key.decode("utf-8", "replace"),
         revision=result.revision,

@@ -71,9 +71,9 @@ async def retire(call: Call) -> Reply:
         context.check_expectation(body.expect)
         if node.incarnation == body.incarnation:
             if node.raft is not None and metrics_of(node).leader == node.node_id:
-                raise ProblemError("is_leader", f"node {node.node_id} leads, so its data is in use")
+                raise ProblemError("is_leader", f"node {node.node_id} is the leader, so its data is in use")
             retired = await node.retire()
-    detail = f"the old data is kept in {retired}" if retired else "the node has another incarnation already"
+    detail = f"the old data is kept in {retired}" if retired else "the node already has a different incarnation"
     return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
 
 

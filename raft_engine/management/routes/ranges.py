@@ -38,7 +38,7 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
     if begin >= end:
         raise ProblemError(
             "range_not_satisfiable",
-            f"there are {size} bytes, none of them from {begin} on",
+            f"the range starts at byte {begin}, but there are only {size} bytes",
             headers=((b"content-range", b"bytes */%d" % size),),
         )
     return range(begin, end)

@@ -28,7 +28,7 @@ async def compare_tokens(call: Call) -> Reply:
     lines = [TokenLine(str(one.role), one.name, one.digest, one.host) for one in call.context.node.security.tokens]
     wanted = read_preconditions(call.fields)
     if wanted is not None and not wanted.match(tag_of(lines).encode()):
-        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, "this node has other tokens")
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, "this node uses a different tokens file")
     return await settings(call)
 
 

@@ -42,7 +42,7 @@ async def status(call: Call) -> Reply:
     if since is not None:
         await context.wait_for_change(since, call.wait_s)
     elif "wait" in call.query:
-        raise malformed("wait needs the parameter since", "add since=ETAG, with the ETag of your last reply")
+        raise malformed("the query parameter `wait` also needs `since`", "add since=ETAG, with the ETag of your last reply")
     counts = await count_keys(context.node.store)
     etag = context.etag()
     headers = ((b"etag", b'"%s"' % etag.encode()),)

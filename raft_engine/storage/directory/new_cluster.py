@@ -114,7 +114,9 @@ def join_cluster(path: Path, identity: Identity, files: Files) -> str:
     incoming = begin_incoming(path, files)
     _save_hard_state(incoming, HardState(), files)
     save_identity(incoming, identity, files)
-    return replace_data(path, incoming.name, BEFORE_LOG, f"the node was to join cluster {identity.cluster_id}", files)
+    return replace_data(
+        path, incoming.name, BEFORE_LOG, f"the node was emptied to join cluster {identity.cluster_id}", files
+    )
 
 
 def _save_hard_state(incoming: Path, value: HardState, files: Files) -> None:

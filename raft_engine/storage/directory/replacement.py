@@ -192,7 +192,7 @@ def _move_old(path: Path, plan: _Plan, files: Files) -> None:
         if not files.exists(path / part) or (part in plan.parts and not files.exists(path / plan.comes / part)):
             continue
         if not plan.goes or files.exists(path / plan.goes / part):
-            message = f"{part} was put there while the data of this node was being replaced"
+            message = f"{part} appeared in the directory while the data of this node was being replaced"
             raise Damaged(message, path=str(path), hint="move it away")
         files.rename(path / part, path / plan.goes / part)
 
@@ -228,12 +228,12 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
     """
     replaced = _read_replaced(path / name, files)
     if load_identity(path / name, files) is None:
-        raise StorageError("the directory has no identity", path=str(path / name), hint="restore its whole content")
+        raise StorageError("the directory has no identity file", path=str(path / name), hint="restore its whole content")
     present = load_identity(path, files)
     if present is None or present.incarnation != replaced.incarnation:
         last = last_replaced(path, present, files)
         raise WouldLose(
-            f"{name} was not replaced by the current data: entries that the node acknowledged in between would be lost",
+            f"{name} is not the data that the current data directly replaced: entries that the node acknowledged in between would be lost",
             path=str(path),
             hint=f"that is {last}" if last else "",
         )

@@ -317,13 +317,13 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
     snapshots = path / name / SNAPSHOT_DIRECTORY
     newest = max(read_snapshot_metas(snapshots, files), key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
     if newest.is_point and not (files.names(path / name / "sm") or files.exists(received_path(snapshots, newest))):
-        message = f"its snapshot is a point at {newest.last_log_id}, and the state machine with the data is missing"
-        raise StorageError(message, path=str(path / name), hint="restore the directory sm/ that was in it")
+        message = f"its snapshot is a point (a checkpoint without data) at {newest.last_log_id}, and the state machine with the data is missing"
+        raise StorageError(message, path=str(path / name), hint="put sm/ back into the retired directory")
     if purged.index > newest.last_log_id.index:
         raise StorageError(
             f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing",
             path=str(path / name),
-            hint="restore the snapshots that were in it",
+            hint="put the snapshots back into the retired directory",
         )
     note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
     # the state before is unknown, or belongs to several wipes

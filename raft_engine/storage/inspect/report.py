@@ -372,7 +372,7 @@ class _Inspection:
             self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
         if note.is_copy:
             self.notes.append(
-                "the state machine was copied from a running node and not compared yet: it may hold old values"
+                "the state machine was copied from a running node and not yet compared with the other voters: it may hold old values"
             )
         is_foreign = identity is not None and cluster_id and identity.cluster_id not in {"", cluster_id}
         if is_foreign and self._is_unknown_member():

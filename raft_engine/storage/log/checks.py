@@ -68,7 +68,7 @@ def decode_marks(value: bytes, path: Path) -> Marks:
     try:
         return msgspec.msgpack.decode(value, type=Marks)
     except UNREADABLE as error:
-        raise Damaged(f"the log's marks cannot be read: {error}", path=str(path), hint=REBUILD_NODE_HINT) from error
+        raise Damaged(f"the log's marks file cannot be read: {error}", path=str(path), hint=REBUILD_NODE_HINT) from error
 
 
 def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> None:
@@ -174,11 +174,13 @@ def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: P
     if last.index < purged.index:
         raise Damaged(f"the log ends with {last}, before the purged entry {purged}", path=str(directory), hint=LOST_HINT)
     if last.index == purged.index and last != purged:
-        raise Damaged(f"the log ends with {last}, the purged entry was {purged}", path=str(directory), hint=LOST_HINT)
+        raise Damaged(
+            f"the log ends with {last}, but the last purged entry was {purged}", path=str(directory), hint=LOST_HINT
+        )
     number = bisect_right(runs, purged.index, key=lambda run: run.first_index) - 1
     if number >= 0 and (runs[number].term, runs[number].node_id) != (purged.term, purged.node_id):
         raise Damaged(
-            f"entry {purged.index} is of term {runs[number].term}, the purged one was {purged}",
+            f"entry {purged.index} is of term {runs[number].term}, but it was purged as {purged}",
             path=str(directory),
             hint=LOST_HINT,
         )

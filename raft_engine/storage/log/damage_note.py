@@ -94,4 +94,4 @@ def note_damage(directory: Path, error: Damaged, files: Files) -> None:
 
 
 def _unreadable(path: str) -> Damaged:
-    return Damaged("the log is damaged, and the record of the damaged place is unreadable", path=path, hint=LOST_HINT)
+    return Damaged("the log is damaged, and the file that records where is unreadable too", path=path, hint=LOST_HINT)

@@ -524,7 +524,9 @@ class SegmentLog:
             segments = segment_paths(self.directory, files)
             marks_path = self.directory / MARKS_NAME
             if segments and not files.exists(marks_path):
-                raise Damaged("the log's marks are missing, but there are segments", path=str(marks_path), hint=LOST_HINT)
+                raise Damaged(
+                    "the log's marks file is missing, although log segments exist", path=str(marks_path), hint=LOST_HINT
+                )
             self._marks_file = TwoSlots(files, marks_path, MARKS_MAGIC, msgspec.msgpack.encode(Marks()))
             undo.callback(self._marks_file.close)
             self._marks = decode_marks(self._marks_file.value, marks_path)

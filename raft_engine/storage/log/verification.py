@@ -109,5 +109,5 @@ def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
         raise Damaged(
             "the records are undamaged, but their index does not match them",
             path=str(index_path(segment)),
-            hint="it was removed: start the node again, which rebuilds it from the records",
+            hint="the index was removed: start the node again, which rebuilds it from the records",
         )
