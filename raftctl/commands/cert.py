@@ -89,7 +89,7 @@ def node(
     session: Session,
     nodes: Annotated[list[str], typer.Argument(metavar="ID[=HOST,…]...", help="Node id, and the addresses of its machine.")],
     host: Annotated[
-        list[str] | None, typer.Option("--host", metavar="HOST", help="Address of the machine of each node; repeatable.")
+        list[str] | None, typer.Option("--host", metavar="HOST", help="Address to add to every certificate; repeatable.")
     ] = None,
     days: DaysOption = None,
     renew: RenewOption = False,

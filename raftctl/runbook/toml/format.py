@@ -247,7 +247,7 @@ def _check_until(step: StepEntry, where: str) -> None:
     if step.do == "wait" and step.until in {"up", "down"}:
         raise CtlError(
             "config",
-            f"{where}: a wait step applies to the whole cluster, so until cannot be {step.until}",
+            f'{where}: a wait step applies to the whole cluster, so until = "{step.until}" is not valid',
             hint="use until = healthy or leader",
         )
     if step.nodes is None and step.until in {"up", "down"}:
