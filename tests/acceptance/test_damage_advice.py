@@ -57,7 +57,7 @@ def test_no_node_is_wiped_when_every_voter_is_damaged(cluster: Cluster):
         500 if node is leader else 200 for node in cluster
     ]
     advice = " ".join(cluster.raftctl("doctor", code=None).stdout.split())
-    assert ("do not wipe any node" in advice, "--override" in advice) == (True, False)
+    assert ("wipe no node" in advice, "--override" in advice) == (True, False)
     for node in cluster:
         refused = cluster.raftctl("rejoin-node", str(node.node_id), "--dry-run", code=5)
         assert "transfer-leader" not in refused.stdout + refused.stderr
