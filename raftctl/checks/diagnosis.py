@@ -91,6 +91,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     living_cluster: Finding | None = None
     """Why `init` would refuse the empty nodes: a running cluster has them as members."""
     unfinished_runs: Mapping[str, Advice] = {}
+    half_restored: str | None = None
+    """The latest of these runs, if it is a restore of etcd that has begun to replace the data of members."""
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None
     """The run that, according to the cluster, is in progress or was interrupted."""

@@ -51,8 +51,20 @@ def examine(facts: DoctorInput) -> Report:
     found = with_run(facts, [msgspec.structs.replace(one, fix=workable(facts.now, one.fix, facts.run)) for one in found])
     if _is_given_up(facts):
         found = [one for one in found if one.rule == "alarms"]
+    if facts.half_restored is not None and not facts.now.statuses:
+        found = [_half_restored(facts, facts.half_restored)] + [
+            msgspec.structs.replace(one, fix="") for one in found if one.about != facts.half_restored
+        ]
     order = list(Severity)
     return Report(list(rules), sorted(found, key=lambda one: -order.index(one.severity)))
+
+
+def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
+    """Return the only advice for members with mixed data. Started by hand, they form whichever cluster has a majority."""
+    evidence = f"run {run} has restored only some members, so do not start any member by hand"
+    return Diagnosis(
+        rule="unfinished-runs", severity=Severity.BAD, evidence=evidence, fix=facts.unfinished_runs[run], about=run
+    )
 
 
 def _is_given_up(facts: DoctorInput) -> bool:

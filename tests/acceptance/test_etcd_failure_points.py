@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from raftctl.client.listening import accepts_connections
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcdutl
-from tests.acceptance.etcd_failure_points import Case, play
+from tests.acceptance.etcd_failure_points import Case, Lab, play
 
 pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
 
@@ -31,6 +32,21 @@ def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off
 def test_an_abort_leaves_the_members_alone_after_a_restore_from_another_machine(tmp_path: Path):
     lab = play(tmp_path, Case("restore", "command", "load-cp2-1", "killed", "colleague", "abort"))
     assert "has replaced this restore" in lab.log
+
+
+def test_a_half_done_restore_leads_the_advice_and_stops_no_member_that_serves_it(tmp_path: Path):
+    with Lab(tmp_path, Case("restore", "command", "load-cp2-1", "killed")) as lab:
+        lab.prepare()
+        lab.break_run()
+        run = lab.first_run().run_id
+        fixes = [one for one in json.loads(lab.raftctl("doctor", "-o", "json").stdout)["data"]["findings"] if one["fix"]]
+        assert [(one["rule"], f"runs resume {run}" in one["fix"]) for one in fixes] == [("unfinished-runs", True)]
+        for number in (1, 2):
+            lab.aside(number).rename(lab.manifest(number))
+        assert len(lab.settle(2)) == 2
+        pids = [lab.pid(1), lab.pid(2)]
+        assert lab.type(f"runs resume {run}")[0] == 0, lab.log
+        assert ([lab.pid(1), lab.pid(2)], len(lab.settle(3))) == (pids, 3)
 
 
 def test_a_member_that_starts_as_another_cluster_is_stopped_and_emptied_again(tmp_path: Path):

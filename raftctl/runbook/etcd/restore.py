@@ -232,8 +232,11 @@ class EtcdRestore(Runbook):
         return "all members are stopped"
 
     def _load(self, run: Run) -> str:
+        """Leave alone the members that already serve the new cluster, because a person has started them."""
+        waiting = self._not_restored(run) if self.state.serves else self._nodes
         for node in (driven := self._driven(run)):
-            self._load_member(run, node)
+            if node in waiting:
+                self._load_member(run, node)
         asked = [node for node in self._nodes if node not in driven]
         return f"you load the data of {node_list(asked)} in the next step" if asked else ""
 
