@@ -201,6 +201,11 @@ def _do(session: Session, actions: Sequence[Action], results: list[ActionReply])
     if waiting:
         with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
             _see(session, waiting, results, bar)
+    if refused is not None and first and refused.code == "precondition_failed":  # the node knows only its own request
+        message = (
+            "the snapshot was taken, but the rest was refused, because the leader or the term has changed since the plan"
+        )
+        raise CtlError(refused.code, message, hint="repeat the command", status=refused.status) from refused
     if refused is not None:
         raise refused
 

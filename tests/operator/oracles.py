@@ -174,6 +174,7 @@ def _judge_changes(world, command):
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
+    is_in_part |= command.has("--snapshot") and all(change[0] == "snapshot" for change in command.changes)
     error = "" if command.code in {0, KILLED} or command.has("--fix") else command.err.text.rpartition("error")[2]
     if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
         world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")

@@ -410,6 +410,12 @@ def test_only_voters_count_for_the_quorum_of_a_heartbeat(cluster, raftctl, clock
     raftctl("heartbeat --timeout 9s", code=code)
 
 
+def test_a_purge_that_is_refused_after_its_snapshot_does_not_deny_the_snapshot(cluster, raftctl):
+    cluster.answers("/v1/trigger/purge-log", problem(412, "precondition_failed", "term is 3, not 2; nothing was changed"))
+    message = raftctl("purge-log --upto 70 --snapshot --yes -o json", code=6).error["message"]
+    assert (cluster.paths[0], "nothing was changed" in message) == ("/v1/trigger/snapshot", False)
+
+
 def test_a_heartbeat_names_the_nodes_that_did_not_acknowledge_it(cluster, raftctl):
     cluster.answers("/v1/trigger/heartbeat", cluster.done(1, "heartbeat", acked_by=[2], not_acked_by=[3]))
     assert "acknowledged by node 2, not by 3\n" == raftctl("heartbeat").out.partition(": ")[2]
