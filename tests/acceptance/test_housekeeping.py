@@ -23,7 +23,7 @@ def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
     lived_in[new].kill()
     third = lived_in.leader(among=[node.node_id for node in lived_in if node.alive]).node_id
     warnings = lived_in.raftctl("history", "-o", "json").document["warnings"]
-    assert [f"no history of node {new}"] == [warning.partition(",")[0] for warning in warnings]
+    assert [f"no history from node {new}"] == [warning.partition(",")[0] for warning in warnings]
     lived_in[new].start()
     for node in lived_in:
         node.terminate()
@@ -65,7 +65,7 @@ def test_a_bundle_has_all_nodes_that_answer_and_no_secret(lived_in):
     manifest = lived_in.raftctl("support-bundle", "bundle.tar.gz", "-o", "json").data
     down.start()
     wait_until(lived_in.is_whole, "the node is back")
-    assert [f"no report of node {down.node_id}"] == [gap.partition(",")[0] for gap in manifest["missing"]]
+    assert [f"no report from node {down.node_id}"] == [gap.partition(",")[0] for gap in manifest["missing"]]
     with tarfile.open(lived_in.directory / "bundle.tar.gz") as archive:
         files = {member.name.partition("/")[2]: archive.extractfile(member).read() for member in archive}
     for node in set(lived_in.nodes) - {down.node_id}:

@@ -30,7 +30,7 @@ async def test_counter_example(tmp_path, capsys):
     assert snapshot >= 3  # the membership, the leader's blank entry and the write
     assert printed.splitlines() == [
         "counted to 5 by the leader",
-        f"answered by {sorted({1, 2, 3} - {old})}",
+        "answered by nodes {} and {}".format(*sorted({1, 2, 3} - {old})),
         f"snapshot up to {snapshot}",
         "purged up to 2",
         f"node {new} leads term {term}",
