@@ -134,7 +134,7 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
             chain = ordered
             irregular.add(cert)
     elif key is not None:
-        raise TlsFileError(f"{key} is a key without a certificate", "also give the path of the certificate file")
+        raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
     authorities = _certificates(ca, irregular) if ca is not None else ()
     return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
 
@@ -406,11 +406,11 @@ def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float,
     """
     state = "expired" if has_ended else "is not valid yet"
     if theirs is None:
-        return f"the certificate of {other}, or a CA certificate in its chain, {state}; {_clock(now)}"
+        return f"the certificate of {other}, or one that vouches for it, {state}; {_clock(now)}"
     path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
     one = path.first_to_end if has_ended else path.last_to_begin
     if one.is_valid_at(now):
-        above = f"the intermediate certificate {path.certificates[-1].issuer} (or one higher in its chain)"
+        above = f"the intermediate certificate {path.certificates[-1].issuer} that it sends, or one above that,"
         return f"the certificate of {other} is valid, but {above} {state}; {_clock(now)}"
     when = f"expired on {utc(one.not_after)}" if has_ended else f"is not valid before {utc(one.not_before)}"
     where = f" (in {own.ca})" if one is path.authority else ""

@@ -49,7 +49,9 @@ def _why_not(state: RaftState, leader: LeaderState, event: BarrierRequested, now
         available = len(config.keys() - event.exclude)
         needed = holders_needed(config, event.exclude)
         if available < needed:
-            detail = f"{needed} voters outside {node_list(sorted(event.exclude))} must hold the barrier, but there are only {available}"
+            detail = (
+                f"{needed} voters outside {node_list(sorted(event.exclude))} must hold the barrier, there are {available}"
+            )
             return Refusal(RefusalCode.QUORUM_IMPOSSIBLE, detail, me)
     if not event.exclude and not has_quorum_contact(state, leader, now):
         silent = quorum_silence(leader, now)
@@ -89,5 +91,5 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     for barrier in [barrier for barrier in leader.barriers if now >= barrier.deadline]:
         leader.barriers.remove(barrier)
         holders = sorted(peer.node_id for peer in _holders(state, leader, barrier.log_id.index))
-        detail = f"too few voters hold the barrier at entry {barrier.log_id.index}: it has reached only {node_list(holders)}"
+        detail = f"too few voters hold the barrier at entry {barrier.log_id.index}: it is on {node_list(holders)}"
         out.respond(barrier.ticket, Refusal(RefusalCode.TIMED_OUT, detail, state.me.node_id, extra={"held_by": holders}))

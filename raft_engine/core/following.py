@@ -118,13 +118,13 @@ def _new_entries(state: RaftState, entries: tuple[Entry, ...]) -> tuple[Entry, .
 
 def _truncate(state: RaftState, after: int, out: Outbox) -> None:
     assert after >= state.committed, f"a leader contradicts committed entry {state.log.at(after + 1)}"
-    out.report("log_truncated", f"entries {after + 1}..{state.log.last.index} conflict with the leader's log")
+    out.report("log_truncated", f"entries {after + 1}..{state.log.last.index} conflict with the leader's")
     state.log.truncate(after)
     state.flushed = min(state.flushed, after)
     _forget_flushes(state, after)
     out.push(TruncateLog(state.next_io(), LogIndex(after)))
     take_back(state, after, out)
-    answer_truncated_writes(state, after, f"entries after {after} were replaced by a new leader's entries", out)
+    answer_truncated_writes(state, after, f"entries after {after} were replaced by a new leader's", out)
 
 
 def _forget_flushes(state: RaftState, after: int) -> None:

@@ -81,7 +81,7 @@ def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | No
         detail = f"the change to {state.members_in_words()} (entry {state.effective.log_id.index}) is not finished"
         committed = state.committed_membership().log_id
         extra: dict[str, object] = {"committed": committed, "membership_log_id": state.effective.log_id}
-        return Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until that entry is committed", extra=extra)
+        return Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until it is committed", extra=extra)
     if not has_quorum_contact(state, leader, now):
         return Refusal(RefusalCode.NO_QUORUM, f"no quorum answered node {me} for {quorum_silence(leader, now):.0f} ms")
     return None
@@ -293,9 +293,7 @@ def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Mill
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership to another voter"))
     elif state.is_voter or state.effective.log_id.index > state.committed:
         detail = f"the change to {state.members_in_words()} (entry {state.effective.log_id.index}) is not finished"
-        out.respond(
-            event.ticket, Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until that entry is committed")
-        )
+        out.respond(event.ticket, Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until it is committed"))
     else:
         step_down(state, f"node {me} is no longer a voter and was asked to step down", now, out)
         out.respond(event.ticket, TriggerOutcome(True, True, f"node {me} has stepped down", {"leader": None}))

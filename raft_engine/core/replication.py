@@ -445,7 +445,7 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
     if progress.replaced_by != event.seen:
         progress.replaced_by = event.seen
         leader.is_settled = False
-        detail = f"node {event.peer.node_id} returned as incarnation {event.seen[:8]}, but the cluster expects {event.peer}"
+        detail = f"node {event.peer.node_id} returned as incarnation {event.seen[:8]}, the cluster expects {event.peer}"
         if not progress.is_armed(now):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)

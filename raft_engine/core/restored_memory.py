@@ -25,6 +25,6 @@ def check_own_entries(state: RaftState, holder: PeerId, held: LogId) -> None:
     if held.node_id != state.me.node_id or held.term != led.term or held.node_id != led.node_id or held.index <= led.index:
         return
     raise RolledBack(
-        f"node {holder.node_id} holds entry {held}, but node {state.me.node_id} led term {held.term} only up to {led}: "
+        f"node {holder.node_id} holds {held}, but node {state.me.node_id} led term {held.term} up to {led}: "
         f"the disk or memory of node {state.me.node_id} was restored from an older state"
     )

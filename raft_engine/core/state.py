@@ -365,7 +365,7 @@ class RaftState:
             RefusalCode.PRECONDITION_FAILED,
             f"{wrong}; nothing was changed",
             self.known_leader,
-            hint="check the current status before you retry",
+            hint="read the current status, then decide again",
             extra={"expectation": which},
         )
 
