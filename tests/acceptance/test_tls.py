@@ -5,13 +5,17 @@ without an election or a lost write.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import signal
 import subprocess
+import time
 
 import pytest
 
 from raft_engine.common.tls import client_context, read_credentials
+from raft_engine.management.admission import IDLE_S
+from raft_engine.management.http.server import OPENING_S
 from tests.acceptance.cluster import Load, missing, wait_until
 from tests.acceptance.tls_files import Files
 from tests.certificates import DAY
@@ -204,10 +208,18 @@ def test_256_clients_at_once_cause_no_election(make_cluster):
         writer.write(b"GET /livez HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         reply = await reader.read()
         writer.close()
-        return reply.split()[1]
+        return reply.partition(b" ")[2][:3]
+
+    async def client() -> bytes:
+        """On an overloaded machine this loop keeps some connections silent for so long that the node drops them."""
+        begun = time.monotonic()
+        with contextlib.suppress(ConnectionError):
+            if status := await probe():
+                return status
+        return await probe() if time.monotonic() - begun >= min(IDLE_S, OPENING_S) else b"dropped early"
 
     async def all_at_once() -> set[bytes]:
-        return set(await asyncio.gather(*(probe() for _ in range(256))))
+        return set(await asyncio.gather(*(client() for _ in range(256))))
 
     assert asyncio.run(all_at_once()) == {b"200"}
     assert leader.status()["term"] == term

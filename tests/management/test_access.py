@@ -187,7 +187,7 @@ def test_a_token_file_holds_roles_names_and_hashes(tmp_path):
     [
         ("", "has no token"),
         ("# nothing\n", "has no token"),
-        ("read me\n", "line 1: 2 words"),
+        ("read me\n", "line 1: found 2 words"),
         ("root me sha256:00\n", "the role must be one of"),
         ("read me SECRETSECRET\n", "not the token itself"),
         ("read me sha256:00\n", "64 hex digits"),
