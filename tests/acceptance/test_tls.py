@@ -14,8 +14,7 @@ import time
 import pytest
 
 from raft_engine.common.tls import client_context, read_credentials
-from raft_engine.management.admission import IDLE_S
-from raft_engine.management.http.server import OPENING_S
+from raft_engine.management.admission import SILENT_S
 from tests.acceptance.cluster import Load, missing, wait_until
 from tests.acceptance.tls_files import Files
 from tests.certificates import DAY
@@ -216,7 +215,7 @@ def test_256_clients_at_once_cause_no_election(make_cluster):
         with contextlib.suppress(ConnectionError):
             if status := await probe():
                 return status
-        return await probe() if time.monotonic() - begun >= min(IDLE_S, OPENING_S) else b"dropped early"
+        return await probe() if time.monotonic() - begun >= SILENT_S else b"dropped early"
 
     async def all_at_once() -> set[bytes]:
         return set(await asyncio.gather(*(client() for _ in range(256))))
