@@ -168,8 +168,10 @@ def drop_candidacy(state: RaftState, code: RefusalCode, why: str, out: Outbox) -
             f"; node {peer.node_id} {_REFUSED_BECAUSE.get(word, word)}" for peer, word in sorted(candidate.refused.items())
         ]
         granted = sorted(peer.node_id for peer in candidate.granted)
-        detail = f"{why} (granted by {node_list(granted) if granted else 'no voter'}{''.join(refused)})"
-        out.respond(waiter.ticket, Refusal(code, detail, state.known_leader))
+        tally = f"granted by {node_list(granted) if granted else 'no voter'}{''.join(refused)}"
+        if not refused and granted == [state.me.node_id]:
+            tally = "no other voter has granted its vote"
+        out.respond(waiter.ticket, Refusal(code, f"{why} ({tally})", state.known_leader))
 
 
 def lease_holds(state: RaftState, now: Millis) -> bool:
