@@ -162,8 +162,13 @@ def _replied(operations: Iterable[Mapping[str, Any]], schemas: Mapping[str, Any]
 
 
 def _reply(name: str, schema: Mapping[str, Any]) -> Iterator[str]:
-    text = " ".join(schema.get("description", "").split())
-    yield from [*textwrap.wrap(f"**{name}**{f': {text}' if text else ''}", 100), "", "```text"]
+    prose, _, attributes = schema.get("description", "").partition("Attributes:")
+    text = " ".join(prose.split())
+    yield from [*textwrap.wrap(f"**{name}**{f': {text}' if text else ''}", 100), ""]
+    parts = re.split(r"^ {4}(\w+): ", attributes, flags=re.MULTILINE)[1:]
+    for field, meaning in zip(parts[::2], parts[1::2], strict=True):
+        yield from textwrap.wrap(f"- `{field}`: {' '.join(meaning.split())}", 100, subsequent_indent="  ")
+    yield from ["", "```text"] if parts else ["```text"]
     yield from [*textwrap.wrap(", ".join(_fields(schema)), 100, break_long_words=False), "```", ""]
 
 

@@ -409,14 +409,19 @@ class ScrubBody(msgspec.Struct, frozen=True):
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The status of one node. Only a leader has `replication`.
 
-    `bootstrap_state`: `blank`, `prepared` or `started`. `fatal_code`: the kind of failure in
-    `fatal`: `directory_gone` or `engine_failed`; null without one. `birth`: the deprecated name of
-    `bootstrap_state`, the only one that nodes of version 0.1 send. `continues`: after a recovery,
-    the last entry that was kept of each replaced cluster, by cluster id. `run`: the runbook that
-    is at work or has stopped, as far as this node has applied the log. `out_of_service`: why the
-    node serves no reads or writes although it votes; null if it serves. `scrub`: null before the first one. `excluded`: the code of the
-    alarm that excludes this node from every quorum; null if there is no such alarm. `snapshot_is_point`: whether the
-    newest snapshot has no copy of the data.
+    Attributes:
+        bootstrap_state: The value is `blank`, `prepared` or `started`.
+        birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
+        fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
+            The field is null if there is no failure.
+        continues: After a recovery, the last entry that was kept of each replaced cluster, by cluster id.
+        run: The runbook that is in progress or has stopped, as far as this node has applied the log.
+        out_of_service: The reason why the node serves no reads or writes although it votes.
+            The field is null if the node serves.
+        scrub: The result of the last scrub. The field is null before the first scrub.
+        excluded: The code of the alarm that excludes this node from every quorum.
+            The field is null if there is no such alarm.
+        snapshot_is_point: Whether the newest snapshot has no copy of the data.
     """
 
     cluster: str
