@@ -177,6 +177,7 @@ def purge_log(
     ):
         first, status = snapshot(session, observed, node), replace(status, snapshot=status.applied)
     purged, end = index_of(status.purged), index_of(status.snapshot)
+    is_end_unknown = upto == UPTO_SNAPSHOT and not end
     upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
     entries = f"entry {goal}" if goal == purged + 1 else f"entries {purged + 1} to {goal}"
@@ -187,6 +188,7 @@ def purge_log(
         if goal > purged
         else f"node {node}: no entry can be deleted{asked}",
     ]
+    limit = "its snapshot" if is_end_unknown else f"entry {upto if strict else min(goal, upto) or upto}"
     sent = upto if first is None else goal  # the new snapshot may cover more than the plan names
     behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
     if upto <= purged:
@@ -201,7 +203,7 @@ def purge_log(
 
     return Action(
         name="purge_log",
-        what=f"purge the log of node {node} of cluster {observed.cluster} up to entry {upto if strict else min(goal, upto) or upto}",
+        what=f"purge the log of node {node} of cluster {observed.cluster} up to {limit}",
         node=node,
         requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,

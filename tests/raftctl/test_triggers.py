@@ -215,6 +215,11 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     assert [] == cluster.mutations
 
 
+def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
+    cluster.nodes[1]["snapshot"] = None
+    assert "up to its snapshot" in raftctl("purge-log --upto snapshot --yes -o json", code=5).error["message"]
+
+
 @pytest.mark.parametrize(
     ("upto", "hint"),
     [
