@@ -233,7 +233,7 @@ class BackupMaker:
             membership = await membership_after(view.last_applied)
             if skip_damaged or membership.log_id.index <= view.last_applied.index:
                 break
-            view.close()  # the members have changed since
+            view.close()  # the membership has changed since the view was taken
             await membership_after(membership.log_id)
         description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
         work = partial(BackupStream, description, store, view)

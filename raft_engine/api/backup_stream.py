@@ -34,7 +34,7 @@ from raft_engine.storage.snapshot_format import encode_snapshot, new_snapshot_id
 from raft_engine.types.snapshot import SnapshotMeta
 
 PART_BYTES: Final = 4 * 1024 * 1024
-"""The most that one read returns."""
+"""The most bytes that one read returns."""
 AHEAD_BYTES: Final = 3 * PART_BYTES
 BEHIND_BYTES: Final = 4 * PART_BYTES
 """How many bytes are kept in memory ahead of and behind the start of the latest read."""
@@ -137,7 +137,7 @@ class BackupStream:
                     return
                 self._add(piece)
             end = checksum.end()
-            with self._changed:  # the reader of the last byte must learn that it is the last
+            with self._changed:  # together, so that the reader of the last byte learns that the file has ended
                 self._add(end)
                 self.size_bytes, self.sha256 = checksum.size_bytes, checksum.sha256
         except Exception as error:  # noqa: BLE001 (raised by the next read)

@@ -51,7 +51,7 @@ class _LoopSignal:
         self._event = asyncio.Event()
 
     def set(self) -> None:
-        with contextlib.suppress(RuntimeError):  # that loop has ended
+        with contextlib.suppress(RuntimeError):  # the waiting caller's loop has ended
             self._loop.call_soon_threadsafe(self._event.set)
 
     async def wait(self, timeout_s: float) -> bool:

@@ -47,7 +47,9 @@ class EngineView:
 
     @property
     def counters(self) -> Counters:
-        """The numbers of batches, entries, messages and events since the start. Do not modify them."""
+        """The numbers of batches, entries, messages and events since the start. Do not modify the
+        counters.
+        """
         return self._loop.counters
 
     @property
@@ -69,7 +71,7 @@ class EngineView:
         return Wait(self._watch, timeout_s)
 
     def leader_changes(self) -> AsyncIterator[LeaderChange]:
-        """Yield the current leader and then every change of it, until the engine stops."""
+        """Yield the current leader and then every change of leader, until the engine stops."""
         return leader_changes(self._watch)
 
     def on_leader_change(self, start: LeadershipCallback, stop: LeadershipCallback) -> LeadershipWatch:
@@ -80,7 +82,7 @@ class EngineView:
 
         Args:
             start: Called once this node leads and has applied every write acknowledged earlier. If
-                it is still running when leadership ends, it is cancelled.
+                this function is still running when leadership ends, it is cancelled.
             stop: Called when that leadership has ended.
 
         Returns:

@@ -191,7 +191,8 @@ class ExactlyOnce:
         """Apply `entries` in order.
 
         Returns:
-            One result for each entry. For an entry that opens a session, it is the session's id.
+            One result for each entry. For an entry that opens a session, the result is the
+            session's id.
         """
         results: list[object] = []
         given: list[Entry] = []

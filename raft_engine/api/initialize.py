@@ -35,7 +35,7 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
             nothing checks that they are.
 
     Returns:
-        True if the log was empty and the entry is durable, False if it was initialised before.
+        True if the log was empty and the entry is durable, False if the log was initialised before.
 
     Raises:
         NotInMembers: This node is not in `members`.

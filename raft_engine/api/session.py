@@ -59,8 +59,8 @@ class Session:
         """Open a session. If the answer is lost, an unused session remains until it is evicted.
 
         Args:
-            send: A function that takes data to the leader, such as `raft.client_write`. If it can
-                reach several nodes, it should turn `Fatal` of one of them into `OutcomeUnknown`.
+            send: A function that takes data to the leader, such as `raft.client_write`. A function
+                that can reach several nodes should turn `Fatal` of one node into `OutcomeUnknown`.
             timeout_s: How long to keep retrying.
 
         Returns:
@@ -162,7 +162,7 @@ async def until_answered(
         except RaftError as error:
             if unknown is None or isinstance(error, Fatal):
                 raise
-            raise unknown from error  # it refuses this attempt, and says nothing of the earlier ones
+            raise unknown from error  # the error refuses this attempt, and says nothing about the earlier attempts
         if now() + RETRY_S >= deadline:
             raise trouble
         await style.sleep(RETRY_S)

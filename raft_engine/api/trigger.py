@@ -48,8 +48,8 @@ class Trigger:
         healthy leader, use `transfer_leader`.
 
         Args:
-            pre_vote: First ask whether the election can be won. Without it the term rises even if
-                the election is lost, which disrupts a healthy leader.
+            pre_vote: First ask whether the election can be won. Without a pre-vote, the term rises
+                even if the election is lost, which disrupts a healthy leader.
             wait_s: How long to wait for the result.
             expect: The state that the node must be in; otherwise nothing is done.
 
@@ -122,8 +122,8 @@ class Trigger:
         This node continues to lead unless the target takes over within an election timeout.
 
         Args:
-            to: The id of the target. With None the leader chooses one that keeps up, and is neither
-                drained nor damaged if possible.
+            to: The id of the target. With None the leader chooses a voter that keeps up, and is
+                neither drained nor damaged if possible.
             wait_s: How long to wait for the new leader.
             expect: The state that the node must be in; otherwise nothing is done.
 

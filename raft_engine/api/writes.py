@@ -56,7 +56,7 @@ class Writes(Requests):
     def submit_forwarded(self, data: bytes, done: WriteDone) -> Ticket:
         """Begin a write like `submit_write`, and notify followers of its commit at once.
 
-        This suits a caller that waits until a follower has applied the entry.
+        This method suits a caller that waits until a follower has applied the entry.
 
         Args:
             data: The command for the state machine.
@@ -239,13 +239,13 @@ class Writes(Requests):
             timeout_s: How long to wait for the whole batch; None waits without limit.
 
         Returns:
-            A `WriteOutcome` or a `Refusal` for each command. One with the code `outcome_unknown` or
-            `timed_out` may still be committed.
+            A `WriteOutcome` or a `Refusal` for each command. A command whose refusal has the code
+            `outcome_unknown` or `timed_out` may still be committed.
 
         Raises:
             Rejected: The state machine's `check` refused one of the commands. None was written.
-            TypeError: One of them is not `bytes`. None was written.
-            ValueError: One of them is longer than 64 MiB. None was written.
+            TypeError: One of the commands is not `bytes`. None was written.
+            ValueError: One of the commands is longer than 64 MiB. None was written.
             Fatal: The engine has stopped.
         """
         if not self._home.is_current:
