@@ -124,7 +124,7 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
     others = [program for program in _programs(codec.state, members).values() if program.id != own.id]
     for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
         for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
-            if msgspec.msgpack.encode(field) in data:  # the conversion would skip it
+            if msgspec.msgpack.encode(field) in data:  # the conversion would skip this field
                 raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
     try:
         typed = what.checked(call.arguments, len(data))
@@ -147,11 +147,11 @@ def _programs(state: State, members: Collection[int]) -> dict[int, Program]:
 
 
 def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_command: bool) -> None:
-    """Check a command against the programs of all members, or a query against that of this node.
+    """Check a command against the programs of all members, or a query against this node's program.
 
     Raises:
         NoSuchCall: The call fits no member.
-        NotYetSupported: It fits only some of them.
+        NotYetSupported: The call fits only some of the members.
         Rejected: The data is invalid.
     """
     state = codec.state
@@ -180,7 +180,7 @@ def _check_versions(state: State, what: Method[..., Any], members: Collection[in
     versions = state.versions
     if what.since == 1 and what.recipes_since <= versions.get(CLUSTER, 1):
         return
-    if state.is_exact:  # from then on, a member without a report is one that is still joining
+    if state.is_exact:  # once the state is exact, a member without a report is still joining
         members = [node for node in members if -node in versions]
     if older := sorted(node for node in members if versions.get(node, 1) < what.since):
         raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {node_list(older)}")

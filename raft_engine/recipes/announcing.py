@@ -1,7 +1,7 @@
 """The entries that a member writes by itself: its versions, its program, and the ages of leases.
 
 A member first reports the versions that it knows, in a form that all releases read. Once every
-member has reported version 4, each one announces its program. The first announcement begins
+member has reported version 4, each member announces its program. The first announcement begins
 version 4 of the state.
 """
 

@@ -61,7 +61,7 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
         for name in names & vars(base).keys():
             theirs, own = vars(base)[name], vars(cls).get(name)
             if isinstance(theirs, Method) and isinstance(own, Method) and not theirs.parameters <= own.parameters:
-                taken.add(name)  # with the same parameters it is an override
+                taken.add(name)  # with the same parameters, the method would be a valid override
         if taken:
             raise TypeError(f"{cls.__name__}.{min(taken)}: Shared needs this name; choose another one")
 
@@ -133,7 +133,7 @@ class Uses(NamedTuple):
         own: The attributes of `self` that are assigned.
         own_read: The attributes of `self` that are read.
         opened: The part of `own_read` whose values may be changed in place, because the code does
-            more than test or search them.
+            more than test or search those values.
     """
 
     read: set[str]

@@ -5,7 +5,8 @@ for further calls would delay a lone caller, so a call is sent at once if no req
 Calls that arrive during a request queue up. When the request ends, the first queued caller sends
 the whole queue as one batch and hands each caller its answer. No thread or task exists for this.
 
-A slow request must not hold up the queue, so a caller that has queued for `QUEUE_S` sends it anyway.
+A slow request must not hold up the queue, so a caller that has queued for `QUEUE_S` sends the queue
+anyway.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raft_engine.api.call_style import AWAITED, Style
 from raft_engine.types.reply import BATCH_CALLS_MAX
 
 QUEUE_S: Final = 0.02
-"""The most that batching adds to the duration of a call."""
+"""The longest time that batching adds to the duration of a call."""
 
 Call = TypeVar("Call")
 Answer = TypeVar("Answer")
@@ -49,13 +50,16 @@ class Batches(Generic[Call, Answer]):
         self._style = style
         self._guard = threading.Lock()
         self._queues: dict[Hashable, list[_Caller[Call, Answer]]] = {}
-        """Has a destination while a request to it is in progress or a call is queued."""
+        """The queue of each destination. A destination is listed while a request to it is in
+        progress or a call is queued.
+        """
 
     async def exchange(self, destination: Hashable, call: Call, send: Send[Call, Answer]) -> Answer:
         """Return the answer to a call.
 
         Args:
-            destination: Calls share a request only if they have the same one, and an equivalent `send`.
+            destination: Calls share a request only if they have the same destination, and an
+                equivalent `send`.
             send: Sends calls in one request, and returns an answer for each. It must have a time limit.
 
         Raises:
@@ -72,7 +76,7 @@ class Batches(Generic[Call, Answer]):
                 await me.signal.wait(QUEUE_S)
             if batch := self._take(queue, me):
                 sending = self._send(destination, queue, batch, send)
-                if len(batch) > 1 and self._style is AWAITED:  # the others do not share this caller's cancellation
+                if len(batch) > 1 and self._style is AWAITED:  # cancelling this caller must not cancel the other calls
                     await asyncio.shield(AWAITED.start(sending, "raft-batch"))
                 else:
                     await sending
@@ -86,7 +90,9 @@ class Batches(Generic[Call, Answer]):
         return me.answer
 
     def _take(self, queue: list[_Caller[Call, Answer]], me: _Caller[Call, Answer]) -> list[_Caller[Call, Answer]]:
-        """Return the batch that `me` sends. It is empty if another caller sends the call."""
+        """Return the batch that `me` sends. The batch is empty if another caller has taken the call
+        of `me`.
+        """
         with self._guard:
             if me.is_taken:
                 return []
@@ -121,7 +127,9 @@ class Batches(Generic[Call, Answer]):
     def _pass_on(
         self, destination: Hashable, queue: list[_Caller[Call, Answer]], leaving: _Caller[Call, Answer] | None = None
     ) -> None:
-        """Wake the first queued caller, who then sends the queue. `leaving` has given up while it was queued."""
+        """Wake the first queued caller, which then sends the queue. `leaving` is a caller that has
+        given up while it was queued.
+        """
         with self._guard:
             if leaving in queue:
                 queue.remove(leaving)

@@ -168,7 +168,9 @@ class Method(Generic[P, R]):
 
     @property
     def known_types(self) -> dict[str, Any]:
-        """`types`, or an empty dict if the annotations cannot be resolved. A call then raises the error."""
+        """The same as `types`, or an empty dict if the annotations cannot be resolved. In that
+        case, a call raises the error.
+        """
         try:
             return self.types
         except Exception:  # noqa: BLE001 (an annotation is any expression)
@@ -181,7 +183,7 @@ class Method(Generic[P, R]):
             setattr(owner, name, named)
 
     def __call__(self, machine: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Make the call that `Base.name(self, ...)` stands for."""
+        """Carry out a call of the form `Base.name(self, ...)`."""
         result: R = self.__get__(machine)(*args, **kwargs)
         return result
 
@@ -201,7 +203,7 @@ class Method(Generic[P, R]):
         return functools.partial(machine.raft_send, self)
 
     def run_while_reading(self, machine: Machine, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a call that a query or the function of `look` makes."""
+        """Run a call that was made inside a query, or inside the function passed to `look`."""
         return self.method(machine, *args, **kwargs)
 
     def arguments(self, machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -304,12 +306,12 @@ def too_deep(name: str) -> str:
 
 
 def _error_of(kind: type[Exception], text: str) -> Exception:
-    """Return an exception that `except kind` catches and that has this text.
+    """Return an exception with this text that `except kind` catches.
 
     Some classes take other arguments, or build their own text from the arguments. For such a class,
     the exception belongs to a subclass with the same name that takes the text as it is.
     """
-    if issubclass(kind, RaftError):  # the client reads their attributes
+    if issubclass(kind, RaftError):  # the client reads the attributes of the engine's errors
         return kind(text)
     with contextlib.suppress(Exception):
         error = kind(text)
@@ -340,7 +342,9 @@ class Command(Method[P, R]):
         raise RuntimeError(f"{self.name} is a command, so a query or a function passed to look() cannot call it")
 
     def result_again(self, kept: Any) -> Reply | Failure:
-        """Return the outcome of an earlier attempt, from what the sessions have kept."""
+        """Rebuild the outcome of an earlier attempt from `kept`, the value that the session table
+        has stored.
+        """
         if isinstance(kept, str):
             name = kept.rpartition(":")[2].rpartition(".")[2]
             reply = Reply(
@@ -384,7 +388,8 @@ def as_reply(outcome: Reply | Failure) -> Reply:
     if isinstance(outcome, Reply):
         return outcome
     error = outcome.error
-    is_key = isinstance(error, KeyError) and len(error.args) == 1  # its text would be quoted twice
+    # `str` of a `KeyError` adds quotes, so the key would be quoted twice.
+    is_key = isinstance(error, KeyError) and len(error.args) == 1
     return Reply(error=type(error).__name__, text=str(error.args[0] if is_key else error), origin=origin_of(error))
 
 

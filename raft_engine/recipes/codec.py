@@ -239,7 +239,7 @@ class Request:
         """Return the call in the plain form, for members before version 4 of the recipes.
 
         Raises:
-            NotYetSupported: That form cannot hold the call.
+            NotYetSupported: The plain form cannot hold the call.
         """
         method = self.method
         problem = f"{method.name.lstrip('_')} needs a later raft_engine on every member"

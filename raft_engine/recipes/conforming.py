@@ -46,7 +46,7 @@ def conformed(value: Any, annotation: Any, role: Role) -> Any:
 
     Raises:
         msgspec.ValidationError: The value cannot be converted.
-        TypeError: The value has no annotation, and is no data.
+        TypeError: The value has no annotation, and is not plain data.
         RecursionError: The value is nested too deeply.
     """
     if type(value) is annotation and annotation in SCALARS:
@@ -168,7 +168,8 @@ class _Walk:
         return defaultdict(getattr(value, "default_factory", None), pairs) if cls is defaultdict else cls(pairs)
 
     def _keys(self, value: Any, annotation: Any) -> list[Any]:
-        if annotation is Any and self._role is not Role.STORED:  # a plain key is a tuple where a value is a list
+        # In plain data, a sequence becomes a tuple as a key, but a list as a value.
+        if annotation is Any and self._role is not Role.STORED:
             return [next(iter(_converted({key: None}, Any))) for key in value]
         return self._items(value, annotation)
 

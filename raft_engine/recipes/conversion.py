@@ -82,7 +82,7 @@ def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], problem: Except
 
 
 def like(value: Any, first: Any) -> Any:
-    """Return a dict as the same kind of dict as the attribute's first value."""
+    """Convert a dict to the kind of dict that the attribute's first value has."""
     if isinstance(value, dict) and type(first) is defaultdict and first.default_factory is not None:
         return defaultdict(first.default_factory, value)
     if type(value) is dict and type(first) in (Counter, OrderedDict):

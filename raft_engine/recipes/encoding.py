@@ -62,7 +62,7 @@ def is_too_deep(decoded: object) -> bool:
     """Return whether a decoded value has more than `NESTING_MAX` levels."""
     level = [decoded]
     for _ in range(NESTING_MAX + 1):
-        level = gc.get_referents(*level)  # the items of its lists and dicts
+        level = gc.get_referents(*level)  # the items of the lists and dicts of this level
         if not level:
             return False
     return True

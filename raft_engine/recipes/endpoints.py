@@ -51,14 +51,16 @@ CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
 """How long to wait for a member's reply after the member's own time limit has passed."""
 KEEP_ALIVE_S: Final = 50.0
-"""This is shorter than the time for which members and common proxies keep an idle connection."""
+"""How long an idle connection is kept. Members and common proxies keep idle connections for longer."""
 CLOSE_AFTER_S: Final = 5.0
 PLAIN_S: Final = 1.0
-"""After a member has refused the exact form of a call, it gets only the plain form for this long."""
+"""After a member has refused the exact form of a call, that member gets only the plain form for
+this long.
+"""
 BATCHED_BYTES_MAX: Final = 8 * 1024
 """A larger call gets a request of its own, so that a full batch stays below the 1 MiB that nginx allows."""
 ALONE_S: Final = 10.0
-"""For this long, calls to a member are not batched after the member or its proxy has refused a batch."""
+"""After a member or its proxy has refused a batch, calls to that member are not batched for this long."""
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -409,7 +411,7 @@ def _problem(response: httpx.Response) -> _Problem:
 
 
 def _error(url: str, response: httpx.Response) -> RaftError:
-    """Return the exception for a reply that is not a result. It may come from a proxy."""
+    """Return the exception for a reply that is not a result. The reply may come from a proxy."""
     problem = _problem(response)
     status, code = response.status_code, problem.code
     if code in _ANSWERS:

@@ -50,7 +50,9 @@ from raft_engine.recipes.kinds import (
 
 RUN, BEGIN, END, WHOLE, SAME, NAMED, SHAPE, PLAIN = range(8)
 FRAME_WEIGHT: Final = 64 * 1024
-"""A frame ends at this weight: the bytes of its strings, and `ITEM_WEIGHT` for each item."""
+"""A frame ends when it reaches this weight. The weight is the number of bytes in the frame's
+strings, plus `ITEM_WEIGHT` for each item.
+"""
 ITEM_WEIGHT: Final = 32
 DEPTH_MAX: Final = 1_000_000
 """Only a frozen object that contains itself reaches this depth."""
@@ -65,7 +67,7 @@ class CannotKeep(TypeError):
     """A value of this type cannot be part of a replicated state."""
 
     value: object = None
-    """The value that was refused, which may be a part of a larger one."""
+    """The value that was refused, which may be a part of a larger value."""
 
 
 class Catalog(Protocol):
@@ -96,7 +98,7 @@ class Shape:
     Attributes:
         name: The name of the class, or None for a built-in class.
         marks: One mark for each field (recipes/fields.py). Empty in version 3.
-        cls: The class of this program that takes these objects, or None.
+        cls: The class of this program that is used for these objects, or None.
         problem: The reason why `cls` is None.
         dropped: The fields that `cls` lacks, and that hold no data.
         is_simple: Whether an object is complete once the fields are put into its `__dict__`.
@@ -263,7 +265,9 @@ class Writer:
         return iter(first) if len(first) < SLICE else self._outside_runs(first, parts)
 
     def _is_run(self, parts: list[Any]) -> bool:
-        """Return whether the parts can be encoded at once; if so, count their weight."""
+        """Return whether the parts can be encoded in one step. If they can, add their weight to the
+        frame.
+        """
         if not SCALARS.issuperset(map(type, parts)):
             return False
         weight = sum(map(length_hint, parts))
@@ -299,7 +303,9 @@ class Writer:
 
 
 def frame_of(tokens: list[Any]) -> bytes:
-    """Return a frame. As a scalar is its own token, this also encodes scalars without a `Writer`."""
+    """Return a frame with these tokens. A scalar is its own token, so this function also encodes
+    scalars without a `Writer`.
+    """
     try:
         data = _encode(tokens)
     except (OverflowError, UnicodeEncodeError):
@@ -367,7 +373,7 @@ class Reader:
                 and a dict, tuple or enum value stands in for a `Foreign`.
         """
         self.foreign: list[tuple[Foreign, str]] = []
-        """Each `Foreign` that was read, with the reason why no class could take it."""
+        """Each `Foreign` that was read, with the reason why no class could hold its data."""
         self.shapes: list[Shape] = []
         self._names = names
         self._renamed = renamed
@@ -432,7 +438,7 @@ class Reader:
         return []
 
     def _with_class(self, shape: Shape) -> Shape:
-        """Find the class that takes the objects of a shape."""
+        """Find the class to use for the objects of a shape."""
         cls: Any = self._names.find(shape.name or shape.kind.name) or (shape.name and self._renamed(shape))
         kind = kind_of(cls) if isinstance(cls, type) else None
         if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:

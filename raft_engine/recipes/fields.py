@@ -81,8 +81,8 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
         return Field(annotation, default, lambda: copy.deepcopy(default) if type(default) in (list, dict, set) else default)
     try:
         first = factory()
-        # A constant number, string or time needs no factory, so such a factory probably reads a
-        # clock or a counter.
+        # A constant number, string or time needs no factory. So a factory that returns such a value
+        # probably reads a clock or a counter.
         may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
         is_constant = not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)

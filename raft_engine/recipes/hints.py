@@ -23,7 +23,7 @@ from raft_engine.recipes.kinds import is_record
 ANNOTATION_DEPTH: Final = 6
 """How deeply annotations are read. An alias may contain itself."""
 TWIN: Final = "__raft_twin__"
-"""An attribute of the subclasses that only serve to restore a struct."""
+"""The attribute that marks the subclasses which only serve to restore a struct."""
 
 
 def hints_of(owner: Any, *, with_extras: bool = False) -> dict[str, Any]:

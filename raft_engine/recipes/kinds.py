@@ -278,7 +278,7 @@ def kind_of(cls: type) -> Kind | None:
 
 @functools.lru_cache(maxsize=1024)
 def has_identity(cls: type) -> bool:
-    """Return whether it matters if two places hold the same instance or only equal instances."""
+    """Return whether it matters that two places hold the same instance, as opposed to equal instances."""
     kind = kind_of(cls)
     config = getattr(cls, "__struct_config__" if kind is STRUCT else "__dataclass_params__", None)
     if config is not None:

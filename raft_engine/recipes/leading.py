@@ -91,7 +91,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
                     raft.working_for.reset(before)
         over.result()
     finally:
-        with contextlib.suppress(Fatal):  # it was shut down
+        with contextlib.suppress(Fatal):  # the engine was already shut down
             raft.run(end)
 
 
@@ -119,4 +119,4 @@ async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -
 
 
 def _nothing(_term: Term) -> None:
-    """Do nothing: the task of `start` was cancelled."""
+    """Do nothing. The watch has already cancelled the task of `start`."""

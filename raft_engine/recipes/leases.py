@@ -24,15 +24,17 @@ import msgspec
 
 NOTES_PER_TTL: Final = 8
 NOTE_MS_MIN: Final = 3000
-"""This exceeds the time between two renewals of a lock with the default `ttl_s`, so such a lock
-needs no notes.
+"""The least time between two notes. It exceeds the time between two renewals of a lock with the
+default `ttl_s`, so such a lock needs no notes.
 """
 NOTE_MS_MAX: Final = 30_000
 AGES_MAX: Final = 1000
 """The most leases that one note names."""
 
 Lease = tuple[int, int]
-"""`changed` and the time to live in milliseconds."""
+"""A lease: `changed`, the index of the entry that created or renewed the lease, and the time to
+live in milliseconds.
+"""
 
 
 class TimeNote(msgspec.Struct, frozen=True):
@@ -54,7 +56,7 @@ class Recorded(msgspec.Struct):
 
     Attributes:
         noted: The index of the latest note.
-        ages: In milliseconds, by `changed`.
+        ages: The age of each lease in milliseconds, by `changed`.
         waiters: For each lock, `changed` of the lease that the waiters of one process share.
     """
 
@@ -64,8 +66,8 @@ class Recorded(msgspec.Struct):
 
 
 class Leases:
-    """The ages of the leases, as one node knows them. It is used by `apply`, or while `apply` does
-    not run.
+    """The ages of the leases, as one node knows them. Use this object only inside `apply`, or while
+    `apply` is not running.
     """
 
     def __init__(self) -> None:
@@ -76,7 +78,7 @@ class Leases:
         self._noted_at = 0.0
 
     def replace(self, recorded: Recorded) -> None:
-        """Take the ages of a snapshot."""
+        """Replace the ages with those recorded in a snapshot."""
         self.recorded, self._born = recorded, {}
         self._count_from_now()
 

@@ -34,7 +34,7 @@ from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_m
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
 LATE_GRANTS_MAX: Final = 3
-"""How often `acquire` accepts that the lock has expired before the grant arrives, until it gives up."""
+"""`acquire` gives up when the lock has expired this many times before the grant arrived."""
 _PROCESS: Final = PerProcess(lambda: secrets.token_hex(4))
 
 
@@ -82,13 +82,13 @@ class Holder:
             with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
                 if await self._acquire(place, deadline):
                     return True
-        except GeneratorExit:  # its event loop has ended
+        except GeneratorExit:  # the caller's event loop has ended
             raise
         except BaseException as error:
             if self.is_over:
                 raise
             if self._style is BLOCKING and not isinstance(error, Refused):
-                await self.leave()  # the program may be about to end
+                await self.leave()  # release now, because the program may be about to end
             else:
                 self._style.start(self.leave(), f"lock-{self._name}")
             raise
@@ -103,7 +103,8 @@ class Holder:
             try:
                 token = await self._ask(expired)
             except RaftError as error:
-                self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))  # there is no queue to leave
+                # If no request was carried out, there is no queue to leave.
+                self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))
                 if not (has_asked and isinstance(error, Refused)) or time.monotonic() >= deadline:
                     raise
                 await self._style.sleep(RETRY_S)
@@ -146,7 +147,7 @@ class Holder:
             renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS if self._has_lease else math.inf
             if renewal <= time.monotonic() < deadline:
                 place.renewed_at = time.monotonic()
-                with contextlib.suppress(Refused):  # the watch tells whether the place was lost
+                with contextlib.suppress(Refused):  # the watch reports whether the place in the queue was lost
                     await self._style.result(self._shared._lock_stay(self._name, self.owner, self._ttl_ms))
                 renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS
             try:
@@ -179,14 +180,15 @@ class Holder:
             self.held_until = asked_at + ttl_s
         else:
             return
-        if self.was_replaced or not self.is_over:  # otherwise its user is releasing it
+        if self.was_replaced or not self.is_over:  # otherwise the caller is already releasing the lock
             self.is_over = True
-            self._style.start(self.leave(), f"lock-{self._name}")  # a renewal takes a lock that is free by now
+            # The last renewal may have taken the lock again, if it was free.
+            self._style.start(self.leave(), f"lock-{self._name}")
 
     async def leave(self) -> bool:
         """Release the lock, or stop waiting for it. Return False if the lock was lost before it expired."""
         self.is_over = True
-        with contextlib.suppress(RaftError):  # the lock, or the place in the queue, expires then
+        with contextlib.suppress(RaftError):  # after an error, the lock or the place in the queue expires by itself
             was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
             return was_held or self.now() >= self.held_until
         return True
@@ -215,7 +217,9 @@ class _Interruption:
             self._is_armed, self._has_cancelled = False, self._task.cancel()
 
     def end(self) -> bool:
-        """Stop watching and renewing. Return whether this was the task's only cancellation."""
+        """Stop watching and renewing the lock. Return whether the loss of the lock was the task's
+        only cancellation.
+        """
         self._is_armed = False
         self._timer.cancel()
         self._renewing.cancel()

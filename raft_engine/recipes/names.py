@@ -19,7 +19,9 @@ _ENGINES_IN_VERSION_3: Final = frozenset(
     {"Call", "Claim", "Claimed", "Client", "Command", "Entry", "Failure", "LockState", "LogId", "Method", "Query"}
     | {"Reply", "Report", "Turn", "Waiter", "Watch"}
 )
-"""The engine's classes that have no prefix in version 3, even if the application has a class of that name."""
+"""The engine's classes that have no prefix in version 3, even if the application has a class of the
+same name.
+"""
 
 
 def _is_engines(found: Any) -> bool:
@@ -67,7 +69,7 @@ class Names:
 
     def _add_module(self, module: str, members: list[tuple[str, Any]]) -> None:
         items = [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]
-        if not self._is_version_3:  # a class of this module goes before a subclass of an imported one
+        if not self._is_version_3:  # a class of this module takes precedence over a subclass of an imported class
             items.sort(key=lambda item: isinstance(item[1], type) and item[1].__module__ != module)
         for name, found in items:
             if isinstance(found, type):
@@ -121,7 +123,7 @@ class Names:
         return None if cls in KINDS else self._names.get(cls)
 
     def name_of(self, found: Any) -> str | None:
-        """Return the name of a class or function, or None if `find` would not find it."""
+        """Return the name of a class or function, or None if `find` could not resolve that name."""
         if isinstance(found, FunctionType):
             name = self._names.get(found.__code__)
             return name if name is not None and self._by_name[name].__closure__ == found.__closure__ else None

@@ -67,11 +67,11 @@ class SessionWriter:
 
     async def _opened(self, open_session: Callable[[float], Awaitable[Session]], deadline: float) -> Session:
         with Place(self, self._style) as place:
-            await place.until_first(math.inf)  # the deadlines of those in front are earlier
+            await place.until_first(math.inf)  # no timeout is needed, because the callers in front have earlier deadlines
             left_s = deadline - self._style.now()
             if self._session is not None:
                 return self._session
-            with contextlib.suppress(OutcomeUnknown):  # the outcome of opening the session, not of the command
+            with contextlib.suppress(OutcomeUnknown):  # only the opening of the session is in doubt, not the command
                 if left_s > 0:
                     session = self._session = await open_session(left_s)
                     return session

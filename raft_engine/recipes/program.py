@@ -55,8 +55,8 @@ class Record(msgspec.Struct, frozen=True):
     """A class of the application.
 
     Attributes:
-        members: The fields of a named tuple, or `ascii` of the values of an enum. A value that is no
-            scalar has the name of its member instead.
+        members: The fields of a named tuple, or `ascii` of the values of an enum. An enum value
+            that is not a scalar is represented by the name of its member.
         flags: The bits of a `Flag`, in hexadecimal.
         bases: The names of the class and its base classes.
         places: The attributes, parameters and results whose annotations lead to the class.
@@ -116,7 +116,9 @@ class Program(msgspec.Struct, frozen=True, dict=True):
         return best[0] if len(best) == 1 else None
 
     def successor_of_shape(self, shape: Shape, place: str, old_names: Collection[str]) -> str | None:
-        """Like `successor`, for an unrecorded program of which only one object at `place` is known."""
+        """Like `successor`, for a program that was never recorded. Only one object of that program
+        is known, the object at `place`.
+        """
         old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[place])
         return self.successor(old, old_names)
 
@@ -186,7 +188,7 @@ def describe(
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     fields, kind = {} if places == [_UNNAMED] else declared_fields(cls), kind_of(cls)
     assert kind is not None, "only such classes have names"
-    is_checked = not hasattr(cls, "__post_init__")  # that method may give a field any type
+    is_checked = not hasattr(cls, "__post_init__")  # `__post_init__` may give a field any type
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
     types |= {name: _type_of(field.annotation, names) for name, field in fields.items() if is_checked}
     required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
@@ -305,11 +307,12 @@ class Check:
 
 
 class Programs(msgspec.Struct, frozen=True, dict=True):
-    """The part of the state that records programs. It is replaced as a whole, so any thread may read it.
+    """The part of the state that records programs. The object is replaced as a whole, so any thread
+    may read it.
 
     Attributes:
         encoded: Every program that was announced, by its id, the oldest first. Clients, entries and
-            snapshots may still use the names of their classes.
+            snapshots may still use the class names of these programs.
         of_members: The id of each member's program.
         attributes: The attributes whose first value is settled.
     """
@@ -336,7 +339,7 @@ class Programs(msgspec.Struct, frozen=True, dict=True):
         return any(name in program.classes for program in self.by_id.values())
 
     def name_in(self, target: Program, name: str) -> str | None:
-        """Return what `target` calls a class that some recorded program calls `name`, or None."""
+        """Return the name in `target` of the class that some recorded program calls `name`, or None."""
         if name in target.classes:
             return name
         for source in reversed(self.by_id.values()):

@@ -44,7 +44,9 @@ AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
-"""The command that the session is sending for this task or thread. An attempt may need its plain form."""
+"""The command that the session is sending for this task or thread. An attempt may need the
+command's plain form.
+"""
 
 
 class _Process:
@@ -118,7 +120,7 @@ class RemoteClient:
         return await Session.open_within(self._send, timeout_s, lambda: "", self.style)
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
-        """Make one attempt of a session's write. Members do not report its log id."""
+        """Make one attempt to send a session's write. Members do not report the log id of the write."""
         numbered = split_data(data)
         plain = None if numbered is None else lambda: write_data(*numbered[:3], _SENDING.get().plain())
         try:
@@ -210,7 +212,7 @@ def connected(
     files = (
         None if path is None else Path(path).expanduser().absolute() for path in (token_file, ca_file, cert_file, key_file)
     )
-    importlib.import_module("httpx")  # now, and not in the first call, which may be on an event loop
+    importlib.import_module("httpx")  # import now, because the first call may run on an event loop
     machine = kind()
     machine.__class__ = _without_state(kind, machine)
     machine.raft_connect(RemoteClient(urls, Access(token, *files), style, timeout_s))

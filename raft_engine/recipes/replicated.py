@@ -139,7 +139,7 @@ class Replicated(ServedMachine):
         cls._raft_commands = {value.name: value for value in found if isinstance(value, Command)}
         cls._raft_queries = {value.name: value for value in found if isinstance(value, Query)}
         cls._raft_plain_names = {value.plain_name: value for value in found if isinstance(value, Command)}
-        decimal.getcontext()  # creates it, so that the copy sees what the module sets below the class
+        decimal.getcontext()  # create the context now, so that the copy sees settings that the module makes after the class
         cls._raft_definition = get_ident(), contextvars.copy_context()
 
     def __init__(self) -> None:
@@ -149,8 +149,8 @@ class Replicated(ServedMachine):
         self.index = 0
         self._raft_client: Client | None = None
         self._raft_failures: dict[tuple[int, int], Failure] = {}
-        """The latest failures, by session and number. They are not part of the state, because their
-        texts may differ between versions of Python.
+        """The latest failures, by session and write number. The failures are not part of the state,
+        because their texts may differ between versions of Python.
         """
         thread, context = self._raft_definition
         self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
@@ -223,7 +223,7 @@ class Replicated(ServedMachine):
         client = self.raft_client
         try:
             request = Request(self.raft_codec, what, arguments)
-        except Rejected as error:  # like a member's refusal, it is raised where the call is awaited
+        except Rejected as error:  # raise the error where the call is awaited, like a member's refusal
             return client.style.run(_raise(error))
         request.then = then
         return client.call(request) if isinstance(what, Command) else client.query(request)
@@ -276,13 +276,15 @@ class Replicated(ServedMachine):
 
     @functools.cached_property
     def _raft_decimal(self) -> decimal.Context:
-        """The context of `decimal` when the engine started. Unlike other context variables, it is
-        changed in place.
+        """The context of `decimal` when the engine started. Unlike other context variables, this
+        context is changed in place.
         """
         return self._raft_context.copy().run(decimal.getcontext).copy()
 
     def _raft_in_context(self, function: Callable[..., T], *args: Any) -> T:
-        """Call code of the application. It sees the same context variables on every node and thread."""
+        """Call code of the application, so that the code sees the same context variables on every
+        node and thread.
+        """
 
         def run() -> T:
             decimal.setcontext(self._raft_decimal.copy())
@@ -451,10 +453,10 @@ class Replicated(ServedMachine):
         return self.raft_codec.arguments(call)
 
     def _raft_failure(self, error: BaseException) -> Failure | None:
-        """Detach an error from the state by copying its arguments and attributes, and return
-        `failure_of` the error.
+        """Return `failure_of(error)`, after copying the error's arguments and attributes so that
+        the error shares nothing with the state.
         """
-        with contextlib.suppress(AttributeError):  # it is frozen
+        with contextlib.suppress(AttributeError):  # the error is frozen
             error.args = tuple(detached(argument, self) for argument in error.args)
         vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
         return failure_of(error)
@@ -479,7 +481,7 @@ class Replicated(ServedMachine):
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         try:
             self.raft_state.restore(chunks)
-        except (RaftError, OSError, MemoryError):  # these are not about the content
+        except (RaftError, OSError, MemoryError):  # these errors do not mean that the snapshot is invalid
             raise
         except Exception as error:
             raise Damaged(
@@ -512,8 +514,8 @@ def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
 
 
 def _kept(result: object, *, is_exact: bool) -> bytes | str | None:
-    """Return what the sessions keep of a result: its encoding, the type of an error, or None if the
-    result cannot be encoded.
+    """Return the form in which the session table stores a result. That form is the result's
+    encoding, the type of an error, or None if the result cannot be encoded.
     """
     if isinstance(result, Failure):
         return origin_of(result.error) if is_exact else type(result.error).__name__

@@ -28,8 +28,8 @@ class Claim(msgspec.Struct, frozen=True):
 
     Attributes:
         item: What was put into the queue.
-        token: Names this claim in `ack`, `renew` and `release`. It grows with each claim, so it is
-            also a fencing token.
+        token: Names this claim in `ack`, `renew` and `release`. The token grows with each claim, so
+            it is also a fencing token.
         attempt: 1 for the first claim of the item, 2 for the next, and so on.
     """
 
@@ -48,7 +48,7 @@ class Claimed(NamedTuple):
 
 
 class Waiter(msgspec.Struct, frozen=True):
-    """A holder that waits for its turn."""
+    """A caller that waits for its turn to hold a lock."""
 
     owner: str
     ttl_ms: int
@@ -96,7 +96,7 @@ class LockInfo(msgspec.Struct, frozen=True):
 
     Attributes:
         holder: The name of the holder; None if the lock is free or has expired. The part before the
-            dot stands for its process.
+            dot stands for the holder's process.
         token: The holder's fencing token, or 0.
         waiting: The names of the waiters, the next one first.
     """
@@ -172,7 +172,7 @@ class SharedState(Replicated):
 
     @query
     def _dict_get(self, name: str, key: str) -> list[Any]:
-        """Return a list with the value, or an empty one."""
+        """Return a list that holds the value, or an empty list if the key does not exist."""
         values = self.dicts.get(name, {})
         return [values[key]] if key in values else []
 
@@ -294,7 +294,7 @@ class SharedState(Replicated):
         return getattr(self, kind).pop(name, None) is not None or bool(claims)
 
     def _forget_if_empty(self, values: Values, name: str) -> None:
-        if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name
+        if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name of an empty value
             values.pop(name, None)
 
     @recipe_command(since=3)
@@ -338,7 +338,7 @@ class SharedState(Replicated):
         return None if stored is None else Claimed(*stored)
 
     def _raft_set_claim(self, name: str, token: int, claimed: Claimed | None) -> bool:
-        """Store or remove a claim. Return whether it was there before."""
+        """Store or remove a claim. Return whether the claim existed before."""
         claims, key = self.dicts.setdefault(CLAIMS + name, {}), str(token)
         was_there = key in claims
         if claimed is None:
@@ -410,7 +410,7 @@ class SharedState(Replicated):
 
     @command
     def lock_release(self, name: str, owner: str) -> bool:
-        """Release a lock, or stop waiting for it. Return whether it was held."""
+        """Release a lock, or stop waiting for it. Return whether `owner` held the lock."""
         held = self.locks.get(name)
         if held is None:
             return False

@@ -5,8 +5,8 @@ of leases. A restore keeps attributes that this version of the class lacks, and 
 data would be lost.
 
 Versions 3 and 4 of a snapshot are exact. Version 2 sorts dicts and takes all types from the
-annotations. As long as a member may need version 2, a snapshot has both, and digests are those of
-version 2.
+annotations. As long as a member may need version 2, a snapshot holds both forms, and digests are
+computed from the form of version 2.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ _PROGRAMS: Final = "-programs"
 _LEASES: Final = "-leases"
 _EXACT: Final = "-exact"
 _PLAIN: Final = "?"
-"""In place of an annotation: the value is plain data from a state of version 2."""
+"""A marker that is used in place of an annotation. It means that the value is plain data from a
+state of version 2.
+"""
 _ABSENT: Final = object()
 _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
@@ -117,8 +119,8 @@ class State:
         self.owner = type(machine).__name__
         self.wants_snapshot = False
         """Whether this node has applied commands before version 4, and needs a snapshot so that it
-        never replays them. Their effects depend on first values and constructors, which the next
-        program may change.
+        never replays them. The effects of those commands depend on first values and constructors,
+        which the next program may change.
         """
         self._machine = machine
         self._types = attributes.declared(type(machine))
@@ -131,7 +133,7 @@ class State:
         self._is_prepared = False
         self._factories: dict[str, FunctionType] = {}
         self._assigned: list[str] = []
-        """The undeclared attributes that are certainly state, as commands assign them."""
+        """The undeclared attributes that are certainly part of the state, because commands assign them."""
         self._foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
         self._first: dict[str, list[bytes] | None] = {}
@@ -182,7 +184,7 @@ class State:
         return describe(type(self._machine), self.commands.values(), self.queries.values(), self._types, self.names)
 
     def renamed(self, shape: Shape) -> Any:
-        """Return the class that has replaced one of a recorded program, or None."""
+        """Return the class that has replaced a class of a recorded program, or None."""
         return self.names.find(self.programs.name_in(self.program, shape.name or "") or "")
 
     def prepare(self) -> Names:
@@ -257,7 +259,7 @@ class State:
                     data = b"".join(encode_in_slices({name: getattr(self._machine, name)}))
                     value = self._converted(name, msgspec.msgpack.decode(data)[name])
                 except _NOT_VERSION_2:
-                    continue  # version 2 cannot hold it, so it was in no snapshot
+                    continue  # version 2 cannot hold this value, so no snapshot contained it
                 setattr(self._machine, name, value)
         self.versions[CLUSTER] = EXACT
         self.after_command()
@@ -337,7 +339,7 @@ class State:
         self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
         values = {name: value for name, value in values.items() if name not in settled and self._is_untouched(name)}
         if any(_encoded(value, self.names) != self._first[name] for name, value in values.items()):
-            for name, value in values.items():  # all of them, as they may share objects
+            for name, value in values.items():  # replace all values, because they may share objects
                 setattr(self._machine, name, value)
         self.after_command()
 
@@ -353,7 +355,7 @@ class State:
         self._write(writer, values | {name: value for name, (_, value) in self._foreign.items()}, with_types=True)
         chunks = [MARK + bytes([RECORDED if self.is_recorded else EXACT]), *writer.finish()]
         if not self.is_exact:
-            with contextlib.suppress(*_NOT_VERSION_2):  # then no member of version 2 can run with this state
+            with contextlib.suppress(*_NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
                 chunks = [*encode_in_slices({**self._version_2(), _EXACT: chunks})]
         return self._read_back(writer, chunks)
 
@@ -406,7 +408,7 @@ class State:
             try:
                 if value is not _ABSENT and (_encoded(value, names) != first or name in self.programs.attributes):
                     changed[name] = value
-            except (CannotKeep, RuntimeError) as error:  # callbacks, or what another thread changes
+            except (CannotKeep, RuntimeError) as error:  # the value is a callback, or another thread is changing it
                 self._leave_out(name, error)
         return changed
 

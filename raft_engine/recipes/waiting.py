@@ -69,7 +69,9 @@ class Place:
         self.signal = style.signal()
         """Set when this caller has become the first, or is woken by name."""
         self.renewed_at = 0.0
-        """When the line's lease was last renewed. The first caller passes that on to the next one."""
+        """When the line's lease was last renewed. The first caller passes this time on to the next
+        caller.
+        """
         self._topic = topic
         self._name = id(self) if name is None else name
         self._lines = _LINES.get()
@@ -159,7 +161,7 @@ class Watch:
                 await self._client.style.sleep(RETRY_S)
 
     def forget(self) -> None:
-        """Make any next result count as different."""
+        """Forget the last result, so that the next result counts as different."""
         self._last = None
 
     async def _result(self, wait_s: float) -> Any:
