@@ -26,8 +26,9 @@ from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 RETRY_S = 0.05
-"""The time between two attempts, a fraction of an election timeout. A change of leader ends it
-early."""
+"""The time between two attempts, a fraction of an election timeout. A change of leader ends the
+wait early.
+"""
 _NOT_DONE = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED})
 
 

@@ -50,11 +50,11 @@ class ServiceRaft(Raft):
         failure: Callable[[], str | None],
         exclusion: Callable[[], Alarm | None],
     ) -> None:
-        """Create the handle. Call `follow` with each engine, the first one included.
+        """Create the handle. Call `follow` with each engine, including the first engine.
 
         Args:
             first: The node's first engine.
-            close: Ends the engine and everything around it.
+            close: Stops the engine and the rest of the node.
             management_app: Returns the endpoint as an ASGI application.
             failure: Returns why the node has no engine, if it was not stopped on purpose.
             exclusion: Returns why the cluster runs without this node, if it does.
@@ -265,7 +265,7 @@ class ServiceRaft(Raft):
         """
         if not self._home.is_current:
             if self._home.loop.is_running():
-                with contextlib.suppress(Stopped):  # by another caller
+                with contextlib.suppress(Stopped):  # another caller has already stopped the loop
                     await self._home.run(lambda: self.shutdown(reason))
                 if self.thread is not None:
                     await asyncio.to_thread(self.thread.stop)
@@ -276,11 +276,11 @@ class ServiceRaft(Raft):
 
     async def _end(self) -> None:
         if self.is_leader:
-            with contextlib.suppress(RaftError):  # the other nodes elect a leader then
+            with contextlib.suppress(RaftError):  # if the transfer fails, the other nodes elect a leader
                 await self.trigger.transfer_leader(wait_s=self.config.election_timeout_max_ms / 1000)
         await self._close()
         self.mark_closed()
 
     def mark_closed(self) -> None:
-        """Note that no other engine follows, so that no call waits for one."""
+        """Record that no other engine will start, so that no call waits for an engine."""
         self._engines.close()

@@ -9,7 +9,9 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import LogId
 
 UNKNOWN = object()
-"""Stands for the result of an entry that this node never applied, because a snapshot replaced it."""
+"""A placeholder for the result of an entry that this node never applied, because a snapshot
+replaced the entry.
+"""
 
 
 class LocalResults:
@@ -33,7 +35,9 @@ class LocalResults:
         self.are_wanted = False
 
     def watch(self) -> asyncio.Event:
-        """Return an event that is set when further entries are applied, unless `unwatch` comes first."""
+        """Return an event that is set when further entries are applied, unless `unwatch` is called
+        first.
+        """
         self._is_watched = self.are_wanted = True
         return self._changed
 

@@ -98,6 +98,6 @@ def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Re
     begun = time.thread_time()
     replies: dict[bytes, Reply | None] = dict.fromkeys(query.data for query in waiting.values())
     for data in replies:
-        with contextlib.suppress(RaftError):  # its caller asks again, and gets the error
+        with contextlib.suppress(RaftError):  # the query's caller asks again, and then gets the error
             replies[data] = machine.raft_query(data)
     return replies, time.thread_time() - begun

@@ -26,7 +26,7 @@ from raft_engine.types.metrics import Alarm
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True):
-    """The arguments of `open_raft` that describe the node. That function documents them."""
+    """The arguments of `open_raft` that describe the node. See `open_raft` for their meaning."""
 
     directory: str | Path
     node_id: int
@@ -97,7 +97,7 @@ def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
     A raft port without TLS needs no consent, so that a first program runs without certificates.
 
     Raises:
-        ConfigError: The management endpoint is exposed, and the caller has not accepted that.
+        ConfigError: The management endpoint is exposed, and the caller has not accepted that risk.
     """
     exposure, endpoint = config.exposure, f"management={config.listen_management!r}"
     plaintext = f"{endpoint} can be reached from other machines, without encryption"

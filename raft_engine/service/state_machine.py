@@ -35,7 +35,9 @@ from raft_engine.types.reply import Reply
 MachineSource = StateMachine | Callable[[], StateMachine] | Callable[[Path], StateMachine]
 _BLANK = int(EntryKind.BLANK)
 SLOW_S = 0.02
-"""Work that takes longer than this is moved off the event loop. It is less than a heartbeat interval."""
+"""Work that takes longer than this is moved off the event loop. The limit is less than a heartbeat
+interval.
+"""
 LARGE_BYTES = 64 * 1024
 """A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
 T = TypeVar("T")
@@ -72,7 +74,9 @@ class ServedMachine:
 
     @abstractmethod
     def raft_content(self) -> Iterator[bytes]:
-        """Return the bytes that the digest covers. Unlike a snapshot, they are the same in every release."""
+        """Return the bytes that the digest covers. Unlike a snapshot, these bytes are the same in
+        every release.
+        """
 
     @abstractmethod
     def raft_program(self) -> str:
@@ -247,11 +251,11 @@ class ServiceMachine:
     def _mark_digest(self, log_id: LogId) -> None:
         try:
             self.keys.mark_digest(log_id)
-        except SnapshotDeferred:  # a request for this digest is answered that there is none
+        except SnapshotDeferred:  # a request for this digest will be told that there is no digest
             return
         except Fatal:
             raise
-        except Exception as error:  # the state is unchanged, so a digest is no reason to stop
+        except Exception as error:  # the state is unchanged, so a failed digest is no reason to stop
             self.keys.known_damage.record_error(error)
             logger.exception("the state machine failed to take the snapshot for the digest at %s", log_id)
 

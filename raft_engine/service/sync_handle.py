@@ -135,7 +135,7 @@ class SyncRaft:
         """
         if self._is_over or os.getpid() != self._process:
             return
-        with contextlib.suppress(Stopped):  # by another thread
+        with contextlib.suppress(Stopped):  # another thread has already stopped the engine
             self.run(lambda raft: raft.shutdown())
         self._is_over = True
         self._thread.stop()

@@ -86,11 +86,11 @@ class _Queue:
         self._writes.append(write)
         if not self._is_woken:
             self._is_woken = True
-            with contextlib.suppress(RuntimeError):  # that loop is closed, so no caller waits there
+            with contextlib.suppress(RuntimeError):  # the target loop is closed, so no caller waits there
                 self._loop.call_soon_threadsafe(self._woken)
 
     def take(self) -> list[_Write]:
-        self._is_woken = False  # first, so that later writes cause a new wake-up
+        self._is_woken = False  # clear this first, so that later writes cause a new wake-up
         taken = self._writes.copy()
         del self._writes[: len(taken)]  # the other thread may have appended since
         return taken
