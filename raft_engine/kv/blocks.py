@@ -1,6 +1,6 @@
 """Keys in blocks, the unit in which snapshots, digests and backups hold them.
 
-A block is a u32 length and the msgpack array `[1, [[key, value, revision], …]]`. Where it ends
+A block is a u32 length and the msgpack array `[1, [[key, value, revision], …]]`. The end of a block
 depends only on its rows, so equal states have equal blocks.
 """
 
@@ -13,13 +13,15 @@ from typing import Final, NamedTuple
 import msgspec
 
 BLOCK_BYTES: Final = 256 * 1024
-"""A block ends with the row that reaches this."""
+"""A block ends with the row that brings it to this size."""
 BLOCK_ROWS_MAX: Final = 1000
-"""Limits how long the thread that makes a block blocks others, even if the rows are short."""
+"""The most rows in a block. This limits how long the thread that encodes a block delays other
+threads, even if the rows are short.
+"""
 ROW_BYTES: Final = 16
-"""What a row counts towards `BLOCK_BYTES` beside its key and value."""
+"""The bytes that a row counts towards `BLOCK_BYTES` in addition to its key and value."""
 PAGE_BYTES: Final = 4 * 1024 * 1024
-"""A page of a list ends with the row or the block that reaches this."""
+"""A page of a key listing ends with the row or block that brings the page to this size."""
 KEYS_TAG: Final = 1
 LENGTH: Final = struct.Struct("<I")
 
@@ -38,12 +40,14 @@ class Block(NamedTuple):
 
     @property
     def rows_data(self) -> memoryview:
-        """The encoded rows, without the header of their array: one byte up to 15 rows, else three."""
+        """The encoded rows, without the header of their array. That header has one byte for up to
+        15 rows, and otherwise three bytes.
+        """
         return memoryview(self.data)[LENGTH.size + 2 + (1 if self.row_count < 16 else 3) :]
 
 
 def framed(content: object) -> bytes:
-    """Return `content` in msgpack, after its length."""
+    """Return `content` encoded as msgpack, preceded by its length."""
     body = _encode(content)
     return LENGTH.pack(len(body)) + body
 

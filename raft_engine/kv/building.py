@@ -1,7 +1,7 @@
 """Build a new database from a snapshot while the current one stays in use.
 
 Source: sqlite.org/pragma.html (`journal_mode`, `synchronous`): an unfinished file is discarded
-after a crash, so it needs neither.
+after a crash, so it needs neither a journal nor syncs.
 """
 
 from __future__ import annotations
@@ -74,7 +74,8 @@ class Builder:
     Attributes:
         key_count: The number of keys so far.
         data_bytes: The size of keys and values so far.
-        window_from: The number of the first idempotency key. It may be set before that is added.
+        window_from: The number of the first idempotency key. The number may be set before that key
+            is added.
     """
 
     def __init__(self, path: Path) -> None:
@@ -89,7 +90,7 @@ class Builder:
     def add_items(self, rows: Sequence[tuple[bytes, bytes, int]]) -> None:
         """Add rows with new keys."""
         for start in range(0, len(rows), _ROWS_PER_INSERT):
-            # by columns, so that no Python runs for a single row
+            # Fill the fields column by column, so that no Python code runs for each row.
             keys, values, revisions = zip(*rows[start : start + _ROWS_PER_INSERT], strict=True)
             fields: list[Field] = [0] * (4 * len(keys))
             fields[0::4] = keys
@@ -104,7 +105,7 @@ class Builder:
         return size_of(self._connection, [key])[0] > 0
 
     def change(self, changes: Mapping[bytes, Item | None]) -> None:
-        """Put and delete (None) keys that may exist."""
+        """Apply changes to keys that may already exist. An item of None deletes the key."""
         keys, size = write_items(self._connection, changes)
         self.key_count += keys
         self.data_bytes += size

@@ -6,7 +6,8 @@ the revision that the key must have. A command is atomic: all conditions are che
 is written.
 
 `encode_…` is for callers, and explains what is wrong with a command. `decode_command` runs on every
-node: what it rejects is a `BadCommand` on all of them, so its limits are part of the format.
+node: data that it rejects is a `BadCommand` on all nodes, so the limits of `decode_command` are
+part of the format.
 Source: etcd `Txn` (compare, then operations).
 """
 
@@ -34,7 +35,7 @@ PUT: Final = 0
 DELETE: Final = 1
 CHECK: Final = 2
 ABSENT: Final = -1
-"""On the wire: the key must be absent."""
+"""The encoded condition which says that the key must be absent."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -80,7 +81,7 @@ class Check(msgspec.Struct, frozen=True):
 
     Attributes:
         key: The key.
-        revision: The revision that it must have, or None if it must not exist.
+        revision: The revision that the key must have, or None if the key must not exist.
     """
 
     key: bytes
@@ -161,12 +162,14 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_or_raise: Final = msgspec.msgpack.Decoder(Command).decode
-"""Like `decode_command`, but raises one of `UNREADABLE`; faster in a loop over entries."""
+"""A decoder like `decode_command` that raises one of `UNREADABLE` for invalid data. It is faster in
+a loop over entries.
+"""
 
 
 def decode_command(data: bytes) -> Command | BadCommand:
-    """Return the command in an entry's data. Never raises, as a node that raised here could not
-    apply its log.
+    """Return the command in an entry's data. This function never raises, because a node that raised
+    here could not apply its log.
     """
     try:
         return decode_or_raise(data)
@@ -235,7 +238,7 @@ def encode_operations(operations: Sequence[Operation], idempotency_key: bytes | 
             and 1 <= len(operation.key) <= KEY_BYTES_MAX
             and len(operation.value) <= VALUE_BYTES_MAX
         ):
-            # the common case; there may be thousands
+            # This is the common case, and a command may have thousands of operations.
             wire_operations.append((PUT, operation.key, operation.value, None))
             continue
         try:

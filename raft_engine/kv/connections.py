@@ -1,7 +1,7 @@
 """Connections to the store's database, with a checksum on each page, and the translation of their errors.
 
-The database is opened only through APSW. Python's `sqlite3` is another copy of SQLite: it would not
-see the locks of this one, and it would write pages without their checksum.
+The database is opened only through APSW. Python's `sqlite3` is another copy of SQLite: that copy
+would not see the locks of APSW's copy, and would write pages without their checksum.
 Source: sqlite.org/cksumvfs.html; decision 23.
 """
 
@@ -28,14 +28,16 @@ REBUILD_HINT: Final = Hint(
 )
 WHEEL_HINT: Final = "install APSW from its wheel: pip install --force-reinstall --only-binary apsw apsw"
 ERRORS: Final = (apsw.Error, UnicodeDecodeError)
-"""What a statement raises. Damage can turn a blob into text that is not UTF-8."""
+"""The exceptions that a statement may raise. Damage can turn a blob into text that is not UTF-8."""
 BUSY_MS: Final = 10_000
 UNVERIFIED_VFS: Final = "unix"
-"""Named to `connect`, it ignores the checksums of pages, and accepts a file that is cut short."""
+"""A VFS name for `connect`. This VFS ignores the checksums of pages, and accepts a truncated file."""
 _CHECKSUM_VFS: Final = "cksmvfs"
 _CHECKSUM_BYTES: Final = 8
 _STATEMENTS_CACHED: Final = 256
-"""Three statements have a form for each number of rows up to 64."""
+"""The size of the statement cache. Three statements have a separate form for each number of rows up
+to 64.
+"""
 _OF_DAMAGE: Final = (
     "SQLITE_CORRUPT",
     "SQLITE_NOTADB",
@@ -53,21 +55,24 @@ _ADVICE: Final = {
     "SQLITE_READONLY": "check owner, mode and mount of the data directory, then start the node again",
     "SQLITE_CANTOPEN": "check owner and mode of the data directory, then start the node again",
 }
-"""By the prefix of the error's name. SQLite reports a write refused by a quota like one refused by
-the disk."""
+"""The advice for an error, by the prefix of the error's name. SQLite reports a write that a quota
+refused in the same way as a write that the disk refused.
+"""
 _loading: Final = threading.Lock()
 
 
 @cache
 def has_checksums() -> bool:
-    """Return whether APSW has the checksum VFS, which an installation from source may lack, and load it."""
+    """Load the checksum VFS, and return whether APSW has it. An installation from source may lack
+    this VFS.
+    """
     with _loading, closing(apsw.Connection(":memory:")) as loader:
         default = apsw.vfs_names()[0]
         try:
             apsw.sqlite_extra.load(loader, "cksumvfs")
         except (apsw.sqlite_extra.NotAvailable, apsw.ExtensionLoadingError):
             return False
-        apsw.set_default_vfs(default)  # the application's own databases keep theirs
+        apsw.set_default_vfs(default)  # the application's own databases keep their default VFS
     return True
 
 
@@ -83,10 +88,11 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         uri, apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI, vfs or base_vfs(), _STATEMENTS_CACHED
     )
     try:
-        # A checkpoint gives each page a valid checksum, so only `Database` makes one, after its check.
+        # A checkpoint gives each page a valid checksum, even an altered page. So only `Database`
+        # runs checkpoints, after it has verified the write-ahead log.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.config(apsw.SQLITE_DBCONFIG_TRUSTED_SCHEMA, 0)  # the file may have come from a peer
-        connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, vfs == UNVERIFIED_VFS)  # skips the check of the size
+        connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, vfs == UNVERIFIED_VFS)  # skips the check of the file's size
         connection.set_busy_timeout(BUSY_MS)
         connection.pragma("cache_size", -cache_kib)
         load_extension(connection)
@@ -97,8 +103,8 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
 
 
 def add_checksums(connection: apsw.Connection) -> None:
-    """Give the pages of a database without tables a checksum, and let it shrink after each deletion."""
-    if connection.pragma("journal_mode") == "wal":  # a hook of the application may have set it
+    """Enable page checksums in a database without tables, and make its file shrink after each deletion."""
+    if connection.pragma("journal_mode") == "wal":  # a hook of the application may have set this mode
         connection.pragma("journal_mode", "DELETE")
     connection.reserve_bytes(reserve=_CHECKSUM_BYTES)
     connection.pragma("auto_vacuum", "FULL")

@@ -1,4 +1,4 @@
-"""Converts a database of format 1 into a new file with page checksums, while the store goes on.
+"""Converts a database of format 1 into a new file with page checksums, while the store stays in use.
 
 A thread checks the structure of the old file, and then copies its verified rows in the order of
 their keys. The writing thread passes on each layer that it commits, and the changes to keys that are
@@ -49,7 +49,8 @@ class Converter:
     """Begins, completes and repeats the conversion of a store. The writing thread calls its methods.
 
     Attributes:
-        obstacle: Why the last attempt was cancelled or not started. It is empty while one is running.
+        obstacle: Why the last attempt was cancelled or not started. The text is empty while an
+            attempt is running.
     """
 
     def __init__(self, files: Files, damage: KnownDamage) -> None:
@@ -60,7 +61,9 @@ class Converter:
         self._not_before = 0.0
 
     def step(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
-        """Go on after `changes` were committed. Return a durable file with the same state, once it is complete."""
+        """Continue the conversion after `changes` were committed. When the conversion is complete,
+        return a durable file with the same state.
+        """
         if self._attempt is not None and self._attempt.source is not database:
             self.cancel()
         if database.meta.format != UNCHECKED_FORMAT:
@@ -69,7 +72,8 @@ class Converter:
             if self._damage.reason:
                 self.cancel()
             elif (attempt := self._attempt) is not None:
-                require_space(self._files, database.path.parent, database.wal.held.size)  # its check is a view
+                # The attempt's check of the old file holds a view.
+                require_space(self._files, database.path.parent, database.wal.held.size)
                 attempt.follow(changes)
                 if attempt.copied.done():
                     attempt.finish()
@@ -94,7 +98,7 @@ class Converter:
         attempt, self._attempt = self._attempt, None
         if attempt is not None:
             attempt.close()
-            with suppress(OSError):  # the next start removes it
+            with suppress(OSError):  # the next start removes the file
                 self._files.unlink(attempt.path)
 
 
@@ -102,10 +106,10 @@ class _Attempt:
     """One attempt to convert `source`. The writing thread calls its methods.
 
     Attributes:
-        copied: Done when `finish` no longer takes long.
+        copied: A future that is done when `finish` will no longer take long.
 
     Raises:
-        OSError, StorageFailed: The new file cannot be written; so do the methods.
+        OSError, StorageFailed: The new file cannot be written. The methods raise the same errors.
     """
 
     def __init__(self, source: Database, files: Files) -> None:
@@ -115,7 +119,7 @@ class _Attempt:
         self._files = files
         self._waiting: deque[Mapping[bytes, Item | None]] = deque()
         self._next_key: bytes | None = b""
-        """The keys before this one are copied. None: all of them."""
+        """The keys before this key have been copied. None means that all keys have been copied."""
         self._is_following = self._is_closed = False
         with ExitStack() as opened:
             self._view = opened.enter_context(closing(source.pinned()))
@@ -130,7 +134,7 @@ class _Attempt:
         """Pass on changes that were committed to `source`.
 
         Raises:
-            SnapshotDeferred: Too many of them are waiting.
+            SnapshotDeferred: Too many changes are waiting.
         """
         if changes and self._is_following:
             self._waiting.append(changes)
@@ -200,7 +204,9 @@ class _Attempt:
                 pacer.pause()
 
     def _catch_up(self) -> None:
-        """Repeat the waiting changes to copied keys. Later keys will be read with their changes."""
+        """Repeat the waiting changes to the keys that are already copied. The other keys will
+        include their changes when they are read.
+        """
         end = self._next_key
         while self._waiting:
             self._builder.change({key: item for key, item in self._waiting.popleft().items() if end is None or key < end})

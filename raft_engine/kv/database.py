@@ -4,12 +4,12 @@
     remembered   number, idempotency key, fingerprint, result (msgpack), CRC-32: recent commands
     meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
 
-Every transaction changes all three, so the data always matches the applied log id. The write-ahead
-log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A power failure
-may remove the newest transactions, but only as a whole, and the node's log has their entries:
-it is purged only after `sync`.
-Each read verifies the CRC of its row. In format 2 it also verifies every page that it passes, so
-that an absent key is verified too. Format 1 has neither page checksums nor the cluster id.
+Every transaction changes all three tables, so the data always matches the applied log id. The
+write-ahead log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A
+power failure may remove the newest transactions, but only as a whole, and the node's log still has
+their entries, because that log is purged only after `sync`. Each read verifies the CRC of its row.
+In format 2, a read also verifies every page that it passes, so that an absent key is verified too.
+Format 1 has neither page checksums nor the cluster id.
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; decisions 10 and 23.
 """
 
@@ -59,19 +59,24 @@ UNCHECKED_FORMAT: Final = 1
 """The format without page checksums."""
 Field = bytes | int
 ROWS_PER_STATEMENT: Final = 64
-"""The interpreter's lock is released once per statement. With many rows in one, the writer waits
-for it less often."""
+"""The most rows in one statement. The GIL is released once per statement, so with many rows in a
+statement the writer waits for the GIL less often.
+"""
 WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
-"""Each layer adds its new rows in order, so a scan has one page of every layer in use."""
+"""The page cache of a view. Each layer adds its new rows in order, so a scan uses one page of every
+layer at a time.
+"""
 _STEPS_PER_PAUSE: Final = 10_000
-"""Pages or instructions of SQLite's check. Each pause needs the interpreter's lock."""
+"""How many pages or instructions SQLite's check handles between two pauses. Each pause needs the GIL."""
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 _CHECKPOINT_TRIES: Final = 10
 _CHECKPOINT_RETRY_S: Final = 0.003
-"""Enough for the read of a key or of a page of a list to end."""
+"""The pause before a checkpoint is retried. It is long enough for the read of one key, or of one
+page of a listing, to end.
+"""
 _LONG_KEY_BYTES: Final = 480
 """The index keeps at least this much of a key on its own page, and the rest on an overflow page."""
 TABLES: Final = (
@@ -98,8 +103,10 @@ _decode_result = msgspec.msgpack.Decoder(Applied | ConditionFailed).decode
 
 
 class Meta(msgspec.Struct, frozen=True):
-    """The state after `applied`. The window contains the numbers from `window_from` up to, but not
-    including, `window_to`.
+    """The metadata of the state after the entry `applied`.
+
+    The window of idempotency keys contains the numbers from `window_from` up to, but not including,
+    `window_to`.
     """
 
     applied: LogId = BEFORE_LOG
@@ -109,7 +116,7 @@ class Meta(msgspec.Struct, frozen=True):
     window_to: int = 0
     format: int = FORMAT
     cluster_id: str = ""
-    """Empty if it is not known."""
+    """The id of the cluster, or an empty string if it is not known."""
 
 
 class Numbered(msgspec.Struct, frozen=True, gc=False):
@@ -120,23 +127,24 @@ class Numbered(msgspec.Struct, frozen=True, gc=False):
 
 
 class Closed(Stopped):
-    """The database is closed, perhaps because another one has replaced it."""
+    """The database is closed, perhaps because another database has replaced it."""
 
 
 class Database:
-    """An open database: a connection for the writing thread, and one that any thread may read
-    with.
+    """An open database. It has one connection for the writing thread, and one connection that any
+    thread may use for reads.
     """
 
     def __init__(self, path: Path, files: Files | None = None, cluster_id: Callable[[], str] = str) -> None:
         """Open the file, or create it.
 
         Args:
-            cluster_id: Returns the id of the node's cluster, or "" while it has none. Each write records it.
+            cluster_id: Returns the id of the node's cluster, or "" while it has none. Each write
+                records that id.
 
         Raises:
             Damaged: The file is damaged, or it belongs to another cluster.
-            NewerFormat: A later version wrote it.
+            NewerFormat: A later version wrote the file.
             StorageFailed: The disk failed.
         """
         self.path = path
@@ -145,8 +153,8 @@ class Database:
         self._reading_file = threading.Lock()
         self._reader = Reader(self, _READER_CACHE_KIB)
         with _translating("opening the state machine", path), ExitStack() as on_failure:
-            # SQLite gives its other files the mode of this one. Closing any descriptor of the file
-            # would drop SQLite's locks, so this one stays open.
+            # SQLite gives its other files the mode of this file. Closing any descriptor of the file
+            # would drop SQLite's locks, so this descriptor stays open.
             self._descriptor = self._files.open(path, create=True)
             on_failure.callback(self._files.close, self._descriptor)
             self._writer = writer = on_failure.enter_context(closing(connect(path, WRITER_CACHE_KIB)))
@@ -177,8 +185,8 @@ class Database:
     def _check_recovered(self) -> None:
         """Check the whole database after SQLite has dropped commits from the write-ahead log.
 
-        After a power failure none of them was in the file. If a frame was altered instead, the file
-        may have newer pages than the frames that are left.
+        If a power failure caused the loss, none of the dropped commits had reached the file. If an
+        altered frame caused it, the file may have pages that are newer than the remaining frames.
         """
         with closing(self.pinned()) as pinned:
             pinned.check_structure()
@@ -191,7 +199,9 @@ class Database:
             )
 
     def close(self) -> None:
-        """Move the write-ahead log into the file if it is intact, and close. May be called repeatedly."""
+        """Move the write-ahead log into the file if that log is intact, and close the database. May
+        be called repeatedly.
+        """
         self._reader.close()
         if self._descriptor < 0:
             return
@@ -214,8 +224,10 @@ class Database:
         applied: LogId,
         window: tuple[int, int],
     ) -> None:
-        """Write changes (None: delete) and the applied log id in one transaction, and move it into
-        the file unless a view prevents that.
+        """Write the changes and the applied log id in one transaction. An item of None deletes the key.
+
+        The transaction is then moved from the write-ahead log into the file, unless an open view
+        prevents the checkpoint.
 
         Raises:
             StorageFailed, Damaged: The database must not be written again.
@@ -227,8 +239,9 @@ class Database:
             self.check_last_page()
             self._writer.execute("COMMIT")
             self.meta = meta
-            # An empty log cannot be altered, or replayed by a program without the checksum VFS. The
-            # blocks of a large one are used again instead.
+            # Truncate a small write-ahead log, because an empty log cannot be altered, or be
+            # replayed by a program without the checksum VFS. A large log is not truncated, so that
+            # its blocks are reused.
             self._checkpoint("TRUNCATE" if self.wal.size() < _REUSED_WAL_BYTES else "PASSIVE")
 
     def _write(
@@ -282,7 +295,7 @@ class Database:
     def sync(self) -> int:
         """Make every commit durable, and return the size of the file.
 
-        A checkpoint alone is not enough: while a view is open, it may do nothing.
+        A checkpoint alone is not enough: while a view is open, a checkpoint may do nothing.
 
         Raises:
             StorageFailed, Damaged: The commits may be lost.
@@ -298,7 +311,7 @@ class Database:
         """Check that the next start would find the files that are being written.
 
         Raises:
-            Damaged: One of them was deleted, moved or replaced.
+            Damaged: One of the files was deleted, moved or replaced.
         """
         with _translating("looking for the state machine", self.path):
             for descriptor, path in ((self._descriptor, self.path), (self.wal.descriptor, self.wal.path)):
@@ -315,9 +328,9 @@ class Database:
 
         Raises:
             Damaged: The file was cut.
-            OSError: Its size cannot be read.
+            OSError: The file's size cannot be read.
         """
-        size = self._files.size(self._descriptor)  # `file_size` would wait for the read of a transfer
+        size = self._files.size(self._descriptor)  # `file_size` would wait until a snapshot transfer has finished its read
         if size % self._page_bytes and size < self._checkpointed_bytes:
             raise Damaged("the database file is cut short", path=str(self.path), offset=size, hint=REBUILD_HINT)
 
@@ -347,15 +360,17 @@ class Database:
         return checked_item(key, value, revision, crc, self.path)
 
     def _check_neighbours(self, key: bytes) -> None:
-        """Verify the two keys between which a search has ended. A page of zeros has a valid checksum,
-        and as an overflow page of the index it would mislead the search.
+        """Verify the two keys between which a search has ended.
+
+        A page of zeros has a valid checksum. As an overflow page of the index, such a page would
+        mislead the search.
         """
         for query in _SELECT_NEIGHBOURS:
             if row := self._reader.connection().execute(query, (key,)).get:
                 checked_item(row[0], row[1], row[2], row[3], self.path)
 
     def file_size(self) -> int:
-        """Return the size of the file without its write-ahead log, or 0 if it is closed.
+        """Return the size of the file without its write-ahead log, or 0 if the database is closed.
 
         Raises:
             OSError: A system call failed.
@@ -381,7 +396,11 @@ class Database:
             return self._files.pread(self._descriptor, count, offset)
 
     def recall(self, key: bytes) -> Numbered | None:
-        """Return the stored result for an idempotency key. Fails as `get`."""
+        """Return the stored result for an idempotency key.
+
+        Raises:
+            Damaged, StorageFailed, Closed: For the same reasons as in `get`.
+        """
         try:
             with self._reader.lock:
                 row = self._reader.connection().execute(f"{_SELECT_REMEMBERED} WHERE key = ?", (key,)).get
@@ -398,7 +417,7 @@ class Database:
 
 
 class Reader:
-    """Reads the newest state of a database, for one caller at a time, who holds `lock`."""
+    """Reads the newest state of a database for one caller at a time. The caller must hold `lock`."""
 
     def __init__(self, database: Database, cache_kib: int = 1024) -> None:
         self.lock = threading.Lock()
@@ -408,7 +427,7 @@ class Reader:
         self._is_closed = False
 
     def connection(self) -> apsw.Connection:
-        """Return a connection that verifies the frames of the write-ahead log, if some are held.
+        """Return a connection. If the write-ahead log has held frames, the connection verifies them.
 
         Raises:
             Closed: The reader is closed.
@@ -430,7 +449,11 @@ class Reader:
 
     @contextmanager
     def transaction(self) -> Iterator[apsw.Connection]:
-        """Yield a connection in a read transaction, with the lock held. Fails as `Database.get`."""
+        """Yield a connection in a read transaction, with the lock held.
+
+        Raises:
+            Damaged, StorageFailed, Closed: For the same reasons as in `Database.get`.
+        """
         with self.lock, _translating("reading the state machine", self._database.path):
             connection = self.connection()
             connection.execute("BEGIN")
@@ -453,15 +476,16 @@ class Pinned:
     """A read transaction on a connection of its own. Any thread may close it.
 
     Args:
-        uri: Opened by SQLite instead of `path`, with its options.
-        wal: The write-ahead log of the open database, whose held frames a complete read verifies.
+        uri: A URI with options, which SQLite opens instead of `path`.
+        wal: The write-ahead log of the open database. A complete read verifies the held frames of
+            that log.
         verify: False ignores the checksums of pages, so that the intact rows of a damaged page can be read.
 
     Raises:
-        Damaged: The database is damaged; so do the methods.
-        NewerFormat: A later version wrote it.
-        StorageFailed: The disk failed; so do the methods.
-        SnapshotDeferred: From the methods: the view was closed.
+        Damaged: The database is damaged. The methods raise this error too.
+        NewerFormat: A later version wrote the database.
+        StorageFailed: The disk failed. The methods raise this error too.
+        SnapshotDeferred: A method found that the view was closed.
     """
 
     def __init__(self, path: Path, uri: str | None = None, *, wal: WriteAheadLog | None = None, verify: bool = True) -> None:
@@ -493,7 +517,7 @@ class Pinned:
         return self.meta.window_to - self.meta.window_from
 
     def copy_to(self, path: Path) -> None:
-        """Copy the pages of this view into an empty file, not durably."""
+        """Copy the pages of this view into an empty file. The copy is not synced."""
         with self._reading("copying the state machine"), closing(connect(path, _VIEW_CACHE_KIB)) as copy:
             copy.pragma("journal_mode", "OFF")
             copy.pragma("synchronous", "OFF")
@@ -507,8 +531,9 @@ class Pinned:
     def check_structure(self) -> None:
         """Verify every page, table and index, at the pace that clients allow.
 
-        A scan of the rows does not read all of these, and a later write relies on them. Only that scan
-        compares the keys of the index with their rows, which would take three times as long here.
+        A scan of the rows does not read every page, but a later write relies on all pages.
+        Comparing the keys of the index with their rows is left to that scan, because the comparison
+        would take three times as long here.
         """
         checks = (
             ("integrity_check(1)",)
@@ -558,7 +583,9 @@ class Pinned:
             raise Damaged(f"idempotency key {expected} is missing", path=str(self._path), hint=REBUILD_HINT)
 
     def close(self, why: str = "it is closed") -> None:
-        """End the transaction, after the present step of a reader. That reader's next step fails with `why`."""
+        """End the transaction when the reader has finished its current step. The reader's next step
+        fails with `why`.
+        """
         self._why_closed = self._why_closed or why
         with self._lock:
             self.connection.close(force=True)
@@ -573,7 +600,11 @@ class Pinned:
 
     @contextmanager
     def _reading(self, doing: str) -> Iterator[None]:
-        """Let a block use the connection. A view that is closed meanwhile proves nothing about the data."""
+        """Let a `with` block use the connection.
+
+        If the view is closed meanwhile, the read counts as cancelled, because its result proves
+        nothing about the data.
+        """
         with self._lock, _translating(doing, self._path):
             try:
                 if not self._why_closed:
@@ -636,7 +667,7 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
             start = previous = key
             yield key, value, revision
     finally:
-        cursor.close(force=True)  # a traceback would keep it, and with it the transaction
+        cursor.close(force=True)  # a traceback would keep the cursor, and so the transaction, open
 
 
 # --- statements -----------------------------------------------------------------------------------
@@ -662,7 +693,9 @@ def create_tables(connection: apsw.Connection) -> None:
 
 
 def write_items(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
-    """Put and delete (None), and return by how many keys and bytes the data have grown."""
+    """Apply changes, and return by how many keys and bytes the data has grown. An item of None
+    deletes the key.
+    """
     keys = sorted(changes)  # adjacent keys share pages
     key_count = data_bytes = 0
     for start in range(0, len(keys), ROWS_PER_STATEMENT):
@@ -761,7 +794,11 @@ def write_meta(connection: apsw.Connection, meta: Meta) -> None:
 
 
 def require_cluster(meta: Meta, cluster_id: str, path: Path) -> None:
-    """Raise Damaged if the database and the node both know their cluster, and differ."""
+    """Check that the database belongs to the node's cluster.
+
+    Raises:
+        Damaged: The database and the node both know their cluster id, and the two ids differ.
+    """
     if cluster_id and meta.cluster_id not in {"", cluster_id}:
         message = f"the database holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
         raise Damaged(message, path=str(path), hint=REBUILD_HINT)

@@ -1,13 +1,15 @@
 """Digests of the state at marked entries, computed in a separate thread.
 
-A blank entry with the data `digest` is a mark: every node takes a view when it applies the entry,
-so their digests can be compared while all nodes continue. A view uses memory for later changes, so
-its digest is computed soon or abandoned, and only the latest marks are kept.
+A blank entry with the data `digest` is called a mark. Every node takes a view when it applies that
+entry, so the nodes' digests can be compared while all nodes continue. A view uses memory for later
+changes, so the digest of a view is either computed soon or abandoned, and only the latest marks are
+kept.
 
-Requested digests are computed first, in the order of the requests; otherwise the newest mark is. A
-node that catches up over old marks would otherwise read all keys for each of them, before the one
-that a caller waits for. An older mark waits for a request, possibly half computed; it is dropped
-after a while, and a later request gets an answer that says so.
+Requested digests are computed first, in the order of the requests. If no digest is requested, the
+digest of the newest mark is computed. A node that catches up over old marks would otherwise read
+all keys for each old mark, before it reached the mark that a caller waits for. An older mark waits
+for a request, possibly with its digest half computed. After a while the mark is dropped, and a
+later request is told that it was dropped.
 """
 
 from __future__ import annotations
@@ -29,26 +31,31 @@ MARK_DATA: Final = b"digest"
 MARKS_MAX: Final = 8
 UNASKED_S: Final = 30.0
 """How long a mark other than the newest waits for a request. A caller that compares two nodes may
-ask the second one after the first has answered, which takes 8 s with a million keys. A longer time
-would cost more memory or disk for the changes meanwhile."""
+ask the second node after the first node has answered, which takes 8 s with a million keys. A longer
+time would cost more memory or disk for the changes meanwhile.
+"""
 AWAITED_MAX: Final = 64
-"""How many requested entries that are not applied yet are kept. Later marks at others count as not
-requested."""
+"""The most requests that are kept for entries which are not applied yet. Beyond this number the
+oldest request is dropped, and its mark counts as not requested.
+"""
 
 
 class Digest:
-    """The digest of the state after `log_id`; `value` is set when it is computed. Call all methods
-    but `work` with the lock held.
+    """The digest of the state after `log_id`. `value` is set when the computation is finished.
+
+    Hold the lock when you call any method except `work`.
     """
 
     def __init__(self, view: View, findings: int, view_s: float) -> None:
         self.log_id = view.last_applied
         self.findings = findings
-        """How often damage had been found before this digest. It says nothing about later findings."""
+        """How often damage had been found before this digest began. The digest says nothing about
+        later findings.
+        """
         self.took_s = view_s
-        """How long taking the view and the computation have taken, with the pauses for clients."""
+        """The time spent on taking the view and on the computation, including the pauses for clients."""
         self.value: Future[str] = Future()
-        """SHA-256 in hexadecimal. Cancelled if the digest was abandoned."""
+        """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned."""
         self.is_waiting = True
         """The computation has not started."""
         self.is_asked = False
@@ -112,7 +119,7 @@ class Digests:
         self._present: Digest | None = None
         self._working: Digest | None = None
         self._thread: Thread | None = None
-        """Runs while there is a digest to compute or to drop."""
+        """The thread, which runs while there is a digest to compute or to drop."""
         self._is_closed = False
         self.on_mark: Callable[[Digest], None] | None = None
         """Called with the digest of each mark, in any thread. It must not block."""
@@ -148,8 +155,10 @@ class Digests:
             self.on_mark(newest)
 
     def ask(self, index: LogIndex) -> Digest | None:
-        """Request and return the digest of the mark at `index`. None: the entry is not applied yet;
-        its digest is requested as soon as it is.
+        """Request and return the digest of the mark at `index`.
+
+        Return None if the entry is not applied yet. The digest then counts as requested as soon as
+        the entry is applied.
         """
         with self._changed:
             digest = self._marks.get(index)
@@ -162,10 +171,11 @@ class Digests:
             return None
 
     def of_now(self, last_applied: LogId, take_view: Callable[[], View], *, view_s: float = 0.0) -> Digest:
-        """Return a digest of the current state that is not finished, so that every request reads the data.
+        """Return an unfinished digest of the current state, so that every request causes the data
+        to be read.
 
-        Callers share one that is running for this entry, or that has not started: many of them cause
-        at most two views.
+        Callers share a digest that is running for this entry, or that has not started. So any
+        number of callers cause at most two views.
         """
         with self._changed:
             present = self._present
@@ -206,8 +216,8 @@ class Digests:
         return self._asked[0] if self._asked else None
 
     def _forget(self) -> float | None:
-        """Drop marks that were not requested in time. Return the delay until the next one is due;
-        None: there is none.
+        """Drop the marks that were not requested in time. Return the delay until the next mark must
+        be dropped, or None if no mark is waiting.
         """
         now = time.monotonic()
         unasked = [digest for digest in self._marks.values() if not (digest.is_asked or digest.is_over)]
@@ -224,9 +234,7 @@ class Digests:
             digest.work(self._go_on)
 
     def _next(self) -> Digest | None:
-        """Return the digest to compute next. None: nothing is left to do, and the thread must
-        end.
-        """
+        """Return the digest to compute next, or None if nothing is left to do and the thread must end."""
         with self._changed:
             if self._working is not None:
                 if self._working.error is not None:

@@ -23,10 +23,11 @@ A snapshot or digest ends the current layer; the thread opens a view of the data
 committing that layer, and then continues.
 
 The directory contains one file `state-<n>.db` (SQLite adds `-wal` and `-shm`). A snapshot is
-restored into `state-<n + 1>.db`, which replaces the old file when it is durable. So does the file of
-a leader, and the conversion of a file of format 1. A point syncs the database right after a commit,
-in the writing thread. An idle store commits an empty layer every second, for the work that follows
-each commit.
+restored into `state-<n + 1>.db`, which replaces the old file when it is durable. A file received
+from a leader, and the converted copy of a file of format 1, replace the old file in the same way. A
+point (a checkpoint snapshot) syncs the database right after a commit, in the writing thread. An
+idle store commits an empty layer every second, so that the work that follows each commit still
+runs.
 """
 
 from __future__ import annotations
@@ -76,36 +77,45 @@ from raft_engine.types.metrics import Alarm
 T = TypeVar("T")
 
 WRITE_AFTER_S: Final = 2.0
-"""How long changes are collected before they are written. The longer, the more of them change the
-same key or page: random writes to 10,000 keys cost a quarter of what they did with layers of 0.1 s
-or 2 MiB."""
+"""How long changes are collected before they are written. The longer this time, the more changes
+affect the same key or page. With this value, random writes to 10,000 keys cost a quarter of what
+they cost with layers of 0.1 s or 2 MiB.
+"""
 LAYER_BYTES: Final = 6 * 1024 * 1024
 """A layer of this size is written at once."""
 SLOWING_BYTES: Final = 2 * LAYER_BYTES
-"""One layer is being written and another one is full: the thread has fallen behind."""
+"""At this size of the waiting layers, one layer is being written and another layer is full. The
+writing thread has then fallen behind.
+"""
 WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
 WAITING_LAYERS_MAX: Final = 16
 KEYS_PER_GROWTH: Final = 250_000
 GROWTH_MAX: Final = 4
-"""In a large store nearly every random put changes a page of its own, unless the layer is large
-too. So the time and the sizes above are multiplied by the number of keys in units of
-`KEYS_PER_GROWTH`, up to this factor."""
+"""The largest factor by which the time and the sizes above are multiplied.
+
+In a large store, nearly every random put changes a page of its own, unless the layer is large too.
+So the factor is the number of keys divided by `KEYS_PER_GROWTH`.
+"""
 HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Open views keep commits in the write-ahead log. From this size on they should be released, and
-earlier on a disk with little space."""
+"""Open views keep commits in the write-ahead log. When that log reaches this size, the views should
+be released. On a disk with little space, the limit is lower.
+"""
 HELD_BACK_BYTES_MIN: Final = 4 * 1024 * 1024
-"""So much is allowed on any disk."""
+"""The write-ahead log may reach this size on any disk, however little space is free."""
 ALARM_BYTES: Final = 32 * 1024 * 1024
 ALARM_AFTER_S: Final = 10.0
 ALARM_BESIDE_VIEWS_S: Final = 900.0
 """A write-ahead log of `ALARM_BYTES` is reported if it has been held for this long. The store's own
-views have more time than another process, which the store cannot stop before the disk is full."""
+views get more time than a reader in another process, because the store cannot stop such a reader
+before the disk is full.
+"""
 IDLE_S: Final = 1.0
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
 SLOW_READ_S: Final = 0.005
-"""A read that takes longer may have waited for the disk. With the page in memory, a key takes a
-hundredth of it."""
+"""A read that takes longer than this may have waited for the disk. If the page is in memory,
+reading a key takes a hundredth of this time.
+"""
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
 _FILE_PATTERN: Final = re.compile(r"state-(\d+)\.db")
@@ -129,11 +139,11 @@ class _Layer:
 
     def __init__(self) -> None:
         self.items: dict[bytes, Item | None] = {}
-        """None: deleted."""
+        """The changed items by key. None means that the key was deleted."""
         self.remembered: dict[bytes, Numbered] = {}
         self.size_bytes = 0
         self.applied: LogId | None = None
-        """The last entry of the layer; like `window`, set when the layer is frozen."""
+        """The last entry of the layer. Like `window`, this attribute is set when the layer is frozen."""
         self.window = (0, 0)
         self.views: list[weakref.ref[DiskView]] = []
         """Views to open after the commit, if they are still referenced."""
@@ -142,11 +152,11 @@ class _Layer:
 
 
 class _Now(msgspec.Struct, frozen=True):
-    """The current layers, database and cache, replaced as a whole. `layers`: newest first, never
-    empty.
+    """The current layers, database and cache, which are replaced together. `layers` is never empty,
+    and has the newest layer first.
 
-    `read` matches exactly this database state. A read that runs during a commit stores its result
-    in the cache of the old state.
+    The cache `read` matches exactly this state of the database. A read that runs during a commit
+    stores its result in the cache of the old state.
     """
 
     layers: tuple[_Layer, ...]
@@ -189,7 +199,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._cluster_id = cluster_id
         self._converter = Converter(self._files, self.known_damage) if converts and new_format() == FORMAT else None
         self._replacing = threading.Lock()
-        """Held by the thread that puts another file in place."""
+        """The lock that a thread holds while it replaces the database file."""
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
         self._held: list[weakref.ref[HeldDatabase]] = []
         self._checked: tuple[LogId, str] | None = None
@@ -207,7 +217,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """The writing speed, measured with the last large layer."""
         self._delay_s = 0.0
         """How long the thread will need for the last applied batch."""
-        # wakes the thread, and callers that wait for it
+        # This condition wakes the writing thread, and the callers that wait for that thread.
         self._changed = threading.Condition(self._gate)
         with disk_errors("opening the state machine", directory):
             number = self._clean_up()
@@ -229,7 +239,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         if not self._directory.exists():
             self._files.mkdir(self._directory)
-        # a killed process may have left names that are not durable
+        # A killed process may have left file names that are not durable.
         self._files.fsync_dir(self._directory.parent)
         self._files.fsync_dir(self._directory)
         numbers = _numbered_files(self._directory)
@@ -318,7 +328,9 @@ class DiskStore(KeyValueStore, SendsFile):
             self._discard(replaced)
 
     def _put_in_place(self, path: Path) -> Database:
-        """Make a complete and durable file the one that a start would open, and open it."""
+        """Rename a complete and durable file so that the next start would choose it, and open that
+        file.
+        """
         self._number = number = self._number + 1
         with disk_errors("restoring the state machine", self._directory):
             self._files.rename(path, self._path(number))
@@ -376,11 +388,13 @@ class DiskStore(KeyValueStore, SendsFile):
         return synced.result()
 
     def hold_file(self) -> HeldDatabase:
-        """Return the file. Once it is sent, its digest is computed as that of a mark, to be compared
-        with the receiver's.
+        """Return the database file for a snapshot transfer.
+
+        Once the file is sent, its digest is computed like the digest of a mark, so that it can be
+        compared with the receiver's digest.
 
         Raises:
-            Damaged: Damage is known.
+            Damaged: The store is known to be damaged.
             SnapshotDeferred: The file is not converted yet, so its rows must be sent instead.
         """
         if self.damage:
@@ -420,7 +434,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     @property
     def damage(self) -> str:
-        """What any read or write has found to be wrong with the database, if anything."""
+        """The damage that any read or write has found in the database, if there is any."""
         return self.known_damage.reason
 
     @property
@@ -481,9 +495,10 @@ class DiskStore(KeyValueStore, SendsFile):
         return now.read.get(key) is not ABSENT or any(key in layer.items for layer in now.layers)
 
     def _has_waited_for_disk(self) -> bool:
-        """Return whether this thread has read from a disk since the last call. A read that took
-        long may also have waited for the interpreter or for other reads: more threads would make
-        that worse.
+        """Return whether this thread has read from a disk since the last call.
+
+        A slow read may instead have waited for the GIL or for other reads. In that case, more
+        threads would make the delay worse.
         """
         blocks = blocks_read()
         before, self._blocks.read = getattr(self._blocks, "read", 0), blocks
@@ -506,7 +521,7 @@ class DiskStore(KeyValueStore, SendsFile):
         start = max(prefix, after + b"\0")
         while True:
             self._check_open()
-            # read first, so that the layers contain at least these entries
+            # Read this value first, so that the layers contain at least these entries.
             applied = self.last_applied
             now = self._now
             # The newest layer may be changed concurrently. Copying it is atomic, as its keys are
@@ -514,7 +529,8 @@ class DiskStore(KeyValueStore, SendsFile):
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
             try:
                 with self.known_damage.recording(), now.lister.span(start, prefix, changes) as (written, span):
-                    # otherwise a layer was written that this read saw only in part
+                    # Otherwise, a layer was written meanwhile, and this read saw only a part of
+                    # that layer.
                     if written <= applied:
                         return read(span)
             except Closed:
@@ -529,8 +545,11 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._counts()[1]
 
     def _counts(self) -> tuple[int, int]:
-        """Return number and size of the keys. Under a heavy load, or if the disk cannot be read,
-        waiting changes are not included: the status of a node must say what is wrong with it.
+        """Return the number and the size of the keys.
+
+        Under a heavy load, or if the disk cannot be read, the waiting changes are left out. This
+        method must not fail then, because the status of a node must still report the node's
+        problems.
         """
         while True:
             applied = self.last_applied  # read first, as in `scan`
@@ -559,8 +578,10 @@ class DiskStore(KeyValueStore, SendsFile):
         return sum(view.is_open for view in tuple(self._views))
 
     def _check_replaced(self, database: Database) -> None:
-        """Return if a restored database has replaced this closed one; raise Stopped if the store is
-        closed.
+        """Check that a restored database has replaced this closed database.
+
+        Raises:
+            Stopped: The store is closed.
         """
         if self._now.database is database:
             raise Stopped("the key-value store is closed")
@@ -598,7 +619,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- views ------------------------------------------------------------------------------------
 
     def intact_view(self) -> tuple[View, LeftOut | None]:
-        with suppress(Damaged):  # the database then has the entries before the one that met the damage
+        with suppress(Damaged):  # after damage, the database has the entries before the entry that failed
             self.flush()
         path, copy = self._now.database.path, self._directory / f"sending-{secrets.token_hex(4)}{COPY_SUFFIX}"
         try:
@@ -647,7 +668,9 @@ class DiskStore(KeyValueStore, SendsFile):
         return view
 
     def _add_view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
-        """Return a view that is opened after the newest layer, which must be frozen next."""
+        """Return a view that is opened after the newest layer is committed. The caller must freeze
+        that layer next.
+        """
         self._check_open()
         self._check_sound()
         view = DiskView(last_applied, self.known_damage, checks_structure=checks_structure)
@@ -658,7 +681,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- writing ----------------------------------------------------------------------------------
 
     def _freeze(self, applied: LogId) -> None:
-        """End the newest layer with the entry `applied`, and begin another one."""
+        """End the newest layer with the entry `applied`, and begin a new layer."""
         layer = self._now.layers[0]
         layer.applied = applied
         layer.window = (self._window_from, self._window_to)
@@ -702,7 +725,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 self._converter.cancel()
 
     def _next_layer(self) -> _Layer | None:
-        """Return the oldest layer when it is due. None: the store is closed, and everything is
+        """Return the oldest layer when it is due, or None if the store is closed and everything is
         written.
         """
         with self._gate:
@@ -721,7 +744,7 @@ class DiskStore(KeyValueStore, SendsFile):
                         self._freeze(self.last_applied)
 
     def _wait_idle(self) -> None:
-        """Wait for changes, or for the time of an empty layer."""
+        """Wait for changes, or until it is time to commit an empty layer."""
         self._is_idle = True
         is_woken = self._changed.wait(IDLE_S)
         self._is_idle = False
@@ -729,7 +752,9 @@ class DiskStore(KeyValueStore, SendsFile):
             self._freeze(self.last_applied)
 
     def _collect(self) -> None:
-        """Wait until enough changes are collected; in a large store for longer, while many come."""
+        """Wait until enough changes are collected. A large store waits longer, as long as many
+        changes arrive.
+        """
         begun, layer, periods = time.monotonic(), self._now.layers[0], 1
         while len(self._now.layers) == 1 and not (self._is_urgent or self._is_closed):
             if layer.size_bytes > self._growth * LAYER_BYTES:
@@ -818,8 +843,11 @@ def _numbered_files(directory: Path) -> dict[Path, int]:
 
 
 def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:
-    """Build the store of a snapshot in an empty directory that nothing uses before this returns, and
-    return its size. Fails as `build_database`.
+    """Build a store from a snapshot, and return the store's size. The directory must be empty, and
+    must stay unused until this function returns.
+
+    Raises:
+        Damaged, NewerFormat, StorageFailed, OSError: For the same reasons as in `build_database`.
     """
     path = directory / "state-1.db"
     build_database(path, chunks, last_log_id, files)

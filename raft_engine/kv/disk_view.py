@@ -1,6 +1,7 @@
 """A view of the key-value store on disk at one moment, for a snapshot or a digest.
 
-The writing thread opens it when it has written exactly the changes up to that moment.
+The writing thread opens the view when that thread has written exactly the changes up to that
+moment.
 """
 
 from __future__ import annotations
@@ -67,7 +68,9 @@ class DiskView:
         self._finalizer()
 
     def revoke(self, why: str) -> None:
-        """Close the view from any thread, if it has been opened. Its reader then fails with `why`."""
+        """Close the view from any thread, if the view has been opened. The view's reader then fails
+        with `why`.
+        """
         if self._pinned.done() and self.is_open and self._pinned.exception() is None:
             self._pinned.result().close(why)
             self.close()

@@ -1,7 +1,7 @@
 """Loads the block reader of `_blocks.c` into connections, and calls it.
 
-The compiled build has it if the headers of SQLite and zlib were installed. Without it, or where it
-cannot be loaded, `read_block` returns None and the caller reads row by row.
+The compiled build has this extension if the headers of SQLite and zlib were installed. If the
+extension is missing or cannot be loaded, `read_block` returns None and the caller reads row by row.
 Source: sqlite.org/loadext.html.
 """
 

@@ -1,10 +1,10 @@
-"""The database's file as a leader sends it, and as a follower checks it.
+"""Sends the database file from a leader, and checks the received file on a follower.
 
 After a complete checkpoint the file holds the whole state, and a read transaction that begins then
-keeps it unchanged: later commits stay in the write-ahead log. If an older view prevents that
+keeps the file unchanged: later commits stay in the write-ahead log. If an older view prevents that
 checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent. Without
-the space for that copy, the transfer goes on until the store revokes its view. The receiver verifies
-every page.
+the space for that copy, the transfer goes on until the store revokes its view. The receiver
+verifies every page.
 Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
 """
 
@@ -38,13 +38,14 @@ _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
     "WHERE name NOT GLOB 'sqlite_stat[14]' ORDER BY name"
 )
-"""The statistics of `ANALYZE` change no result."""
+"""The statistics of `ANALYZE` are left out of the schema, because they change no result."""
 
 logger = logging.getLogger("raft_engine.kv")
 
 
 class HeldDatabase:
-    """A `HeldState`: the file as of `view`. May be used by several threads.
+    """A `HeldState` with the database file as it was when `view` was taken. Several threads may use
+    the object.
 
     Args:
         is_in_file: Whether the checkpoint before `view` was complete, once that is known.
@@ -91,7 +92,7 @@ class HeldDatabase:
                 if self._copy is not None:
                     return self._files.pread(self._copy, count, offset)
                 data = self._database.read_file(offset, count)
-                if not self._view.is_open:  # checked afterwards, as another thread may revoke it
+                if not self._view.is_open:  # check after the read, because another thread may revoke the view
                     raise StorageError("the transfer of the database was cancelled", path=str(self._database.path))
             except OSError as error:
                 raise StorageError(
@@ -119,7 +120,7 @@ class HeldDatabase:
             self._view.close()
             copy, self._copy, self._on_read = self._copy, None, None
         if copy is not None:
-            with suppress(OSError):  # it has no name, so nothing is left behind
+            with suppress(OSError):  # the file has no name, so nothing is left behind
                 free(self._files, copy)
 
     def _copy_aside(self) -> None:
@@ -144,11 +145,13 @@ class HeldDatabase:
             self._files.write_behind(descriptor)
 
     def _use_copy(self, fill: Callable[[Path, int], None]) -> None:
-        """Continue with a file without a name that `fill` has written, unless closed meanwhile."""
+        """Continue with an unnamed file that `fill` has written, unless this object was closed
+        meanwhile.
+        """
         files = self._files
         path = self._database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
         with disk_errors("copying the state machine", path):
-            # the copy, and what a checkpoint may add to the file
+            # Space is needed for the copy, and for what a checkpoint may add to the file.
             require_space(files, path.parent, self._database.file_size() + self._database.wal.held.size)
             descriptor = files.open(path, create=True)
             try:

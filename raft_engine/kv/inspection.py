@@ -30,8 +30,8 @@ _OPERATIONS: Final = {PUT: "put", DELETE: "delete", CHECK: "check"}
 def describe_state_machine(
     directory: Path, progress: Callable[[int, int], None] | None = None
 ) -> tuple[Report | None, list[Report]]:
-    """Return the content of `sm/` (None: no files, as with a store in memory), and the problems
-    found.
+    """Return a description of `sm/`, and the problems found there. The description is None if there
+    are no files, as with a store in memory.
 
     Args:
         progress: called from time to time with the number of verified keys and of all keys.
@@ -48,15 +48,15 @@ def describe_state_machine(
         problem = {"path": error.path, "offset": error.offset, "message": error.message}
     except (StorageFailed, OSError) as error:
         problem = {"path": str(path), "offset": None, "message": f"cannot be read: {error}"}
-    # the row with the applied entry has a checksum of its own, which may hold on a damaged page
+    # The row with the applied entry has its own checksum, which may match even on a damaged page.
     with suppress(StorageError, StorageFailed, OSError), opened_view(path, verify=False) as view:
         report["applied"] = log_id_report(view.last_applied)
     return report, [problem]
 
 
 def describe_command(data: bytes) -> Report | None:
-    """Return the command in an entry's data as JSON values; None: it is not a command of the
-    key-value store.
+    """Return the command in an entry's data as JSON values, or None if the data is not a command of
+    the key-value store.
     """
     command = decode_command(data)
     if isinstance(command, BadCommand):
@@ -83,7 +83,8 @@ def _operation(operation: WireOperation) -> Report:
 
 @contextmanager
 def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
-    """Yield a view of a database, without changing any file. `verify` is that of `Pinned`.
+    """Yield a view of a database, without changing any file. `verify` has the same meaning as in
+    `Pinned`.
 
     Raises:
         StorageError: The database is damaged, or a later version wrote it.
@@ -111,10 +112,10 @@ def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
 def _readable(path: Path) -> Iterator[str]:
     """Yield a URI that reads the database without changing any file.
 
-    A write-ahead log is read in place and not moved into the file. SQLite does this only if its
-    index (`-shm`) exists, as with a running node or after a crash; a directory copied without it is
-    read from a copy. SQLite opens the log for writing if it may, and as root sets its owner, but
-    writes nothing.
+    A write-ahead log is read in place and not moved into the file. SQLite can do this only if the
+    log's index (`-shm`) exists, as with a running node or after a crash. If the directory was
+    copied without that index, a temporary copy is read instead. SQLite opens the log for writing if
+    it has permission, and sets the log's owner if it runs as root, but writes nothing.
 
     If a crash left only the header of a log, SQLite reports SQLITE_PROTOCOL after ten seconds, so
     such an empty log is skipped.

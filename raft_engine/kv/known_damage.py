@@ -16,8 +16,9 @@ class KnownDamage:
     """What is known to be wrong with the data of one store. Thread-safe.
 
     Attributes:
-        reason: The first finding since the record was cleared. It is empty if there is none.
-        count: The number of findings so far. It never decreases.
+        reason: The first finding since the record was cleared. The text is empty if nothing was
+            found.
+        count: The number of findings so far. This number never decreases.
     """
 
     def __init__(self) -> None:
@@ -51,7 +52,7 @@ class KnownDamage:
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Pass the error of a block to `record_error`, and raise it again."""
+        """Pass the error of a `with` block to `record_error`, and raise the error again."""
         try:
             yield
         except (Damaged, StorageFailed) as error:

@@ -42,7 +42,9 @@ class Span(msgspec.Struct, frozen=True):
         return self.prefix + _BEYOND_KEYS
 
     def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
-        """Return the first rows, and the key to continue after (None: no more)."""
+        """Return the first rows, and the key after which to continue. That key is None if there are
+        no more rows.
+        """
         rows = read_rows(self.connection, self.path, self.start, self.end)
         page: list[Row] = []
         size = 0
@@ -54,7 +56,9 @@ class Span(msgspec.Struct, frozen=True):
         return page, None
 
     def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
-        """As `rows`, for msgpack. Blocks without a change are not decoded; the page may be short."""
+        """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
+        page may be short.
+        """
         if limit < 2 * BLOCK_ROWS_MAX:
             return self.rows(limit)
         first_change = min(self.changes, default=self.end)
@@ -74,16 +78,18 @@ class Span(msgspec.Struct, frozen=True):
         return msgspec.Raw(b"".join([b"\xdd", count.to_bytes(4), *parts])), last
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
-        """As `rows`, from the index alone, whose keys have no CRC. Deletions may shorten the page.
+        """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
+        Deletions may shorten the page.
 
-        SQLite joins the keys, as each row that it returns would wait for the interpreter's lock.
+        SQLite joins the keys into one value, because each returned row would have to wait for the
+        GIL.
         """
         bounds = (self.start, self.end, limit + 1)
         count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).get
         keys: list[bytes] = joined.split(b"\n") if count and joined else []
         if count and (len(keys) != count or len(joined) != size + count - 1):  # a key is not a line of text
             keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
-        keys.sort()  # SQLite does not promise the order of what it joins
+        keys.sort()  # SQLite does not guarantee the order of the joined keys
         last = keys[limit - 1] if count > limit else self.end
         changes = {key: item for key, item in self.changes.items() if key <= last}
         keys = keys[:limit]
@@ -98,7 +104,9 @@ class Span(msgspec.Struct, frozen=True):
 
 
 def _growth(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
-    """Return by how many keys and bytes `changes` enlarge the database, which may contain some of them."""
+    """Return by how many keys and bytes `changes` enlarge the database. The database may already
+    contain some of the changes.
+    """
     keys = list(changes)
     old = [
         size_of(connection, keys[start : start + ROWS_PER_STATEMENT]) for start in range(0, len(keys), ROWS_PER_STATEMENT)
@@ -121,14 +129,16 @@ class Lister:
         Raises:
             Damaged: Stored data is corrupt.
             StorageFailed: The disk failed.
-            Closed: It is closed.
+            Closed: The database is closed.
         """
         with self._reader.transaction() as connection:
             yield read_meta(connection, self._path).applied, Span(connection, self._path, start, prefix, changes)
 
     def counts_after(self, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
-        """Return the last entry in the database, and number and size of the keys after `changes`.
-        Fails as `span`.
+        """Return the last entry in the database, and the number and size of the keys after `changes`.
+
+        Raises:
+            Damaged, StorageFailed, Closed: For the same reasons as in `span`.
         """
         with self._reader.transaction() as connection:
             meta = read_meta(connection, self._path)
@@ -141,8 +151,8 @@ class Lister:
 
 
 def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
-    """Return the changes in `layers` (newest first) from `start`, at least those that begin with
-    `prefix`.
+    """Return the changes in `layers` (newest first) to the keys from `start` on. The result
+    includes at least the keys that begin with `prefix`.
     """
     changes: dict[bytes, Item | None] = {}
     for layer in reversed(layers):

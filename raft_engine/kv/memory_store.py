@@ -1,7 +1,7 @@
-"""The key-value store in memory: the fastest one, for data that fits.
+"""The key-value store in memory. It is the fastest store, for data that fits into memory.
 
-It starts empty and is filled from the newest snapshot and the entries after it, so a start takes as
-long as reading them.
+The store starts empty and is filled from the newest snapshot and the entries after it, so a start
+takes as long as reading that snapshot and those entries.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class MemoryStore(KeyValueStore):
     def __init__(self) -> None:
         super().__init__()
         self._items: dict[bytes, Item | None] = {}
-        """None: the entry being applied deletes it."""
+        """The items by key. None means that the entry being applied deletes the key."""
         self._keys = SortedKeys()
         self._remembered: dict[bytes, Remembered] = {}
         self._remembered_in_order: deque[Remembered] = deque()
@@ -113,14 +113,14 @@ class MemoryStore(KeyValueStore):
 
     def _change(self, changes: Mapping[bytes, Item | None]) -> None:
         gone = [key for key, item in changes.items() if self._note_change(key, item)]
-        # atomic: keys and values are plain bytes, so no other thread runs in between
+        # This is atomic. Keys and values are plain bytes, so no other thread runs in between.
         self._items.update(changes)
         for key in gone:
             del self._items[key]
 
     def _note_change(self, key: bytes, item: Item | None) -> bool:
-        """Keep the old item for open views, and update order and size. Return whether the key is
-        deleted.
+        """Keep the old item for open views, and update the sorted keys and the size. Return whether
+        the key is deleted.
         """
         old = self._items.get(key)
         if old is None:

@@ -13,9 +13,9 @@ def open_node_store(data_dir: DataDir) -> DiskStore:
     """Return the node's store, which belongs to its cluster and converts an earlier format.
 
     Raises:
-        Damaged: The database is damaged, or it is missing and nothing else has its data. No empty
+        Damaged: The database is damaged, or it is missing and no other file has its data. No empty
             database is created then, because an operator may put the missing file back.
-        NewerFormat: A later version wrote it.
+        NewerFormat: A later version wrote the database.
         StorageFailed: The disk failed.
     """
     directory, point = data_dir.state_machine_path, data_dir.snapshots.newest()

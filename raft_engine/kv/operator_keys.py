@@ -1,8 +1,8 @@
 """The keys of raftctl in a cluster with an application's state machine, such as the lock of the
 runbooks.
 
-They are replicated in blank entries that begin with `MARK`, which an application's state machine
-ignores. The digests are those of the application's state.
+These keys are replicated in blank entries that begin with `MARK`, which an application's state
+machine ignores. Digests cover the application's state.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind, make_entry
 from raft_engine.types.log_id import LogId
 
 KEY_PREFIX: Final = b"raftctl/"
-"""Other keys are refused, as there is no store for clients."""
+"""The prefix of raftctl's keys. Other keys are refused, because such a cluster has no key-value
+store for clients.
+"""
 MARK: Final = bytes.fromhex("a3d1c0de5e7fca11")
-"""A random constant."""
+"""The prefix of the entries that hold raftctl's keys. It is a random constant."""
 _PIECE_BYTES: Final = 64 * 1024
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(tuple[LogId, bytes])
@@ -37,11 +39,11 @@ def is_operators(key: bytes) -> bool:
 
 
 class OperatorKeys(MemoryStore):
-    """The keys, and digests of the application's state.
+    """The keys of raftctl, and the digests of the application's state.
 
     Args:
         take_snapshot: Returns the application's current state, to be consumed in another thread,
-            and the last entry that it has.
+            and the last entry that the state includes.
     """
 
     def __init__(self, take_snapshot: Callable[[], tuple[LogId, Iterator[bytes]]], *, views_in_thread: bool = False) -> None:
@@ -65,8 +67,8 @@ class OperatorKeys(MemoryStore):
         return _encoder.encode((self.last_applied, b"".join(self.snapshot())))
 
     def load(self, data: bytes, applied: LogId) -> None:
-        """Replace the keys by those in the return value of `to_bytes`. They have not changed up to
-        `applied`.
+        """Replace the keys with `data` from `to_bytes`. The keys in `data` are current up to the
+        entry `applied`.
 
         Raises:
             ValueError, StorageError: The data is invalid.
@@ -79,7 +81,7 @@ class OperatorKeys(MemoryStore):
         """Compute the digest of the current state. Every node does so at this entry."""
         view, view_s = self._timed_view()
         self._digests.mark(view, view_s=view_s)
-        self.last_applied = log_id  # requests for the digest wait for this
+        self.last_applied = log_id  # requests for the digest wait for this value
 
     def digest_view(self) -> Digest:
         view, view_s = self._timed_view()  # before `of_now`, which blocks other callers

@@ -1,5 +1,5 @@
-"""The loops that every write to the store passes. They are apart from the stores because a class
-that others derive from cannot be compiled.
+"""The loops that every write to the store passes through. They are separate from the stores because
+a class that other classes derive from cannot be compiled.
 
 A plain put has neither a condition nor an idempotency key, so it cannot fail and reads nothing.
 """
@@ -22,13 +22,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def encode_plain_put(key: bytes, value: bytes) -> bytes:
-    """As `commands.encode_put`, for a caller that has checked the sizes."""
+    """Like `commands.encode_put`, for a caller that has already checked the sizes."""
     return _encode((COMMAND_VERSION, None, ((PUT, key, value, None),)))
 
 
 def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: dict[bytes, Item | None]) -> Command | None:
-    """Continue `results` with the next entries while they have only plain puts, and add these to
-    `puts`. Return the command of the entry after them, if that entry exists and holds a command.
+    """Add the results of the next entries to `results`, and their puts to `puts`, for as long as
+    the entries have only plain puts.
+
+    Return the command of the first entry that was not handled, if that entry exists and holds a
+    command.
     """
     for position in range(len(results), len(entries)):
         entry = entries[position]
@@ -51,8 +54,8 @@ def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: d
 
 
 def update_items(items: dict[bytes, Item | None], changes: dict[bytes, Item | None]) -> int:
-    """Put `changes` into `items`, atomically for other threads. Return by how many bytes they
-    grew.
+    """Put `changes` into `items`, atomically for other threads. Return by how many bytes the items
+    have grown.
     """
     grown = 0
     for key, item in changes.items():

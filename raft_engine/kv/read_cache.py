@@ -1,9 +1,9 @@
 """A cache of items read from the database, which saves searching and verifying them again.
 
-It has two generations. Items are added to the younger one; when that is full it becomes the older
-one, and the items of the previous older one are dropped unless they were read again. So frequently
-read items stay, at the cost of a dictionary lookup.
-Items are never updated: after each change of the database a new cache is used.
+The cache has two generations, and items are added to the younger generation. When the younger
+generation is full, it replaces the older generation, whose items are dropped unless they were read
+again. So frequently read items stay, at the cost of a dictionary lookup. Items are never updated:
+after each change of the database a new cache is used.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from typing import Final
 from raft_engine.kv.views import Item
 
 GENERATION_BYTES: Final = 2 * 1024 * 1024
-"""Two generations hold 7,000 values of 256 bytes; a node should need no more than 80 MiB in all."""
+"""The size of one generation. Two generations hold 7,000 values of 256 bytes. A node should need no
+more than 80 MiB in total.
+"""
 ITEM_BYTES: Final = 300
 """The memory that an item takes in addition to its key and value."""
 
@@ -26,7 +28,7 @@ ABSENT: Final = Absent()
 
 
 class ReadCache:
-    """Items of the database; None: no such key. Thread-safe."""
+    """A thread-safe cache of the database's items. A cached None means that the key does not exist."""
 
     __slots__ = ("_older", "_size_bytes", "_younger")
 

@@ -1,8 +1,9 @@
 """Copies the intact rows of a damaged database into a new one, and names the keys that are left out.
 
-The checksums of pages are ignored, so that a flipped bit costs one key and not its whole page. A row
-counts as intact if its own checksum matches. The table and its index are each read from both ends.
-Where the table cannot be walked, the index leads to the rows behind the damage, and names the others.
+The checksums of pages are ignored, so that a flipped bit costs one key and not its whole page. A
+row counts as intact if its own checksum matches. The table and its index are each read from both
+ends. Where the table cannot be walked, the index leads to the rows behind the damage, and gives the
+names of the keys that are lost.
 Described in docs/disaster.md.
 """
 
@@ -35,8 +36,8 @@ class Gaps:
     """The keys whose values a salvaged state lacks.
 
     Attributes:
-        keys: Those whose names are known.
-        unnamed: The number of the others.
+        keys: The missing keys whose names are known.
+        unnamed: The number of missing keys whose names are unknown.
     """
 
     def __init__(self, keys: set[bytes], unnamed: int) -> None:
@@ -70,7 +71,7 @@ class Gaps:
 
 
 def salvage(view: Pinned, target: Path) -> Gaps:
-    """Build the database `target` from the intact rows of `view`, not durably.
+    """Build the database `target` from the intact rows of `view`. The file is not synced.
 
     Args:
         view: A view that was opened with `verify=False`.
@@ -107,7 +108,9 @@ class _Copier:
                 self._builder.add_items([row[:3]])
 
     def follow_index(self) -> set[bytes]:
-        """Copy the rows that only the index leads to, and return its keys that have no intact row."""
+        """Copy the rows that only the index leads to, and return the keys in the index that have no
+        intact row.
+        """
         lost = set()
         for direction in _DIRECTIONS:
             for key, rowid in paced(self._readable(f"SELECT key, rowid FROM items ORDER BY key {direction}")):  # noqa: S608 (a constant)
@@ -130,7 +133,9 @@ class _Copier:
         return [numbered.known for numbered in sorted(found.values(), key=lambda numbered: numbered.number)]
 
     def _is_intact(self, row: Any) -> bool:
-        """Return whether the checksum of a row matches. It leaves out the high bits of the revision."""
+        """Return whether the checksum of a row matches. The checksum leaves out the high bits of
+        the revision.
+        """
         with suppress(Damaged):
             return 0 < checked_item(row[0], row[1], row[2], row[3], self._path)[1] <= self._view.last_applied.index
         return False

@@ -1,9 +1,9 @@
 """The sorted keys of a store, always ready to be listed.
 
-Buckets of at most 1,000 keys, and a list of their last keys: a search takes two bisections, an
-insertion moves at most one bucket. A frozen copy costs one pointer per bucket, because a bucket in
-use by a copy is duplicated before it is changed. So neither a list request nor a snapshot has to
-sort a million keys while other callers wait.
+The keys are stored in buckets of at most 1,000 keys, with a list of the last key of each bucket. A
+search takes two bisections, and an insertion moves at most one bucket. A frozen copy costs one
+pointer per bucket, because a bucket in use by a copy is duplicated before it is changed. So neither
+a list request nor a snapshot has to sort a million keys while other callers wait.
 Source: the load-factor lists of the sortedcontainers package.
 """
 
@@ -20,8 +20,8 @@ _FILL: Final = BUCKET_KEYS_MAX // 2
 class SortedKeys:
     """A sorted set of keys.
 
-    Invariant: no bucket is empty; no key of bucket i is above `_uppers[i]`, and every key of the
-    next bucket is.
+    Invariant: no bucket is empty; no key of bucket i is above `_uppers[i]`; and every key of the
+    next bucket is above `_uppers[i]`.
     """
 
     def __init__(self, ascending: Sequence[bytes] = ()) -> None:

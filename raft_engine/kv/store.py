@@ -64,11 +64,13 @@ class KeyValueStore(ABC):
     """
 
     is_on_disk: ClassVar[bool] = False
-    """Whether `scan` and the counts may wait for a disk. They then block no other caller, and are
-    better called in a thread."""
+    """Whether `scan` and the counts may wait for a disk. If so, they block no other caller, and
+    should be called in a thread.
+    """
     is_slow = False
-    """Whether `get` had to wait for a disk recently. It is then better called in a thread first,
-    after which the item is in memory."""
+    """Whether `get` had to wait for a disk recently. If so, call `get` in a thread first, after
+    which the item is in memory.
+    """
 
     verifies_absence = True
     """Whether damage cannot make an existing key seem absent."""
@@ -138,7 +140,9 @@ class KeyValueStore(ABC):
         """Return value and revision; None if the key does not exist."""
 
     def is_cached(self, _key: bytes, /) -> bool:
-        """Return whether `get` needs no disk for this key, so that `is_slow` does not matter."""
+        """Return whether `get` can answer for this key without the disk, so that `is_slow` does not
+        matter.
+        """
         return False
 
     @abstractmethod
@@ -147,21 +151,26 @@ class KeyValueStore(ABC):
         revision.
 
         Args:
-            after: exclusive; empty: from the first key.
-            limit: at least 1.
+            after: The key after which to begin. An empty value begins with the first key.
+            limit: The most keys to return, at least 1.
 
         Returns:
-            The items, and the key to continue after (None: no more).
+            The items, and the key after which to continue. That key is None if there are no more
+            items.
         """
 
     def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
-        """As `scan`, with about 4 MiB of rows that are only fit to be encoded as msgpack."""
+        """Like `scan`, but return about 4 MiB of rows. The rows can only be encoded as msgpack, and
+        have no other use.
+        """
         rows, following = self.scan(prefix, after, limit)
         fit = bisect_left(list(accumulate(len(row[0]) + len(row[1]) for row in rows)), PAGE_BYTES) + 1
         return (rows[:fit], rows[fit - 1][0]) if fit < len(rows) else (rows, following)
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
-        """As `scan`, without values and revisions. A page may be short, or empty, and still not the last."""
+        """Like `scan`, but without values and revisions. A page may be short or empty, even if more
+        pages follow.
+        """
         rows, following = self.scan(prefix, after, limit)
         return [row[0] for row in rows], following
 
@@ -185,7 +194,7 @@ class KeyValueStore(ABC):
 
     @property
     def file_bytes(self) -> int:
-        """The size of the database's file, without its write-ahead log. It is 0 if there is none."""
+        """The size of the database's file without its write-ahead log, or 0 if the store has no file."""
         return 0
 
     @property
@@ -209,7 +218,9 @@ class KeyValueStore(ABC):
         return self._digests.ask(index)
 
     def watch_marks(self, on_mark: Callable[[Digest], None]) -> None:
-        """Call `on_mark` with the digest of each mark, before it is computed. It must not block."""
+        """Call `on_mark` with the digest of each mark, before the digest is computed. `on_mark`
+        must not block.
+        """
         self._digests.on_mark = on_mark
 
     def _view_for_digest(self, last_applied: LogId) -> View:
@@ -217,7 +228,7 @@ class KeyValueStore(ABC):
         return self._view(last_applied)
 
     def digest_view(self) -> Digest:
-        """Return the digest of the current state; its `log_id` identifies it."""
+        """Return the digest of the current state. The digest's `log_id` identifies that state."""
         with self._gate:
             return self._digests.of_now(self.last_applied, lambda: self._view_for_digest(self.last_applied))
 
@@ -227,11 +238,15 @@ class KeyValueStore(ABC):
             return self._view(self.last_applied)
 
     def intact_view(self) -> tuple[View, LeftOut | None]:
-        """Return a view of the keys that are not damaged, and the others. It may lack the latest entries. Blocks."""
+        """Return a view of the undamaged keys, and a description of the damaged keys. The view may
+        lack the latest entries. This method blocks.
+        """
         return self.present_view(), None
 
     def spool_directory(self) -> Path | None:
-        """Return where the slow reader of a view should put the rest, if open views cost too much."""
+        """Return the directory to which the slow reader of a view should copy the remaining data,
+        if open views cost too much space.
+        """
         return None
 
     @abstractmethod
@@ -245,7 +260,7 @@ class KeyValueStore(ABC):
 
     @abstractmethod
     def _change(self, changes: dict[bytes, Item | None]) -> None:
-        """Put and delete (None) atomically for readers in other threads."""
+        """Apply changes, atomically for readers in other threads. An item of None deletes the key."""
 
     @abstractmethod
     def _recall(self, key: bytes) -> Remembered | None:
@@ -310,8 +325,8 @@ class KeyValueStore(ABC):
 
 
 def _repeated(known: Remembered, fingerprint: bytes) -> Result:
-    """Return the first result. Another command with the same key was never executed, so it gets an
-    error.
+    """Return the stored result of a repeated command. A different command with the same idempotency
+    key was never executed, so it gets an error.
     """
     if known.fingerprint != fingerprint:
         return BadCommand("this idempotency key was used with another command; use a new key for each command")

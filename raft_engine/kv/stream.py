@@ -34,7 +34,7 @@ STATE_MACHINE: Final = "raft_engine.kv"
 """The name of this state machine in a backup."""
 STREAM_VERSION: Final = 1
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The largest block that a reader accepts; real ones are smaller."""
+"""The largest block that a reader accepts. Real blocks are smaller."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -76,7 +76,7 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a stream with another last log id, as the first state of another cluster.
 
     Raises:
-        Damaged, NewerFormat: It does not begin like a stream.
+        Damaged, NewerFormat: The data does not begin like a stream.
     """
     where = f"state for {last_log_id}"
     following = iter(chunks)
@@ -116,7 +116,8 @@ def _encode_body(view: View) -> Iterator[bytes]:
 def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
     """Return the state in a stream.
 
-    Fails as `decode_blocks`.
+    Raises:
+        NewerFormat, Damaged: For the same reasons as in `decode_blocks`.
     """
     state = Restored({}, [], [])
     for block in decode_blocks(chunks, last_log_id):
@@ -129,12 +130,12 @@ def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
 
 
 def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBlock | RememberedBlock]:
-    """Yield the body of a stream, one block at a time. The stream is valid only if this ends
-    without an exception.
+    """Yield the body of a stream, one block at a time. The stream is valid only if the iteration
+    ends without an exception.
 
     Raises:
-        NewerFormat: a later version wrote it.
-        Damaged: it is incomplete, or belongs to another log id.
+        NewerFormat: A later version wrote the stream.
+        Damaged: The stream is incomplete, or belongs to another log id.
     """
     where = f"snapshot of the key-value store up to {last_log_id}"
     try:
@@ -182,7 +183,7 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the blocks of a stream that may be cut anywhere.
 
     Raises:
-        ValueError: It ends within a block, or a length is impossible.
+        ValueError: The stream ends within a block, or a length is impossible.
     """
     buffer = bytearray()
     for chunk in chunks:
@@ -191,7 +192,7 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
             and len(chunk) <= BLOCK_BYTES_MAX
             and chunk[: LENGTH.size] == LENGTH.pack(max(0, len(chunk) - LENGTH.size))
         ):
-            yield chunk[LENGTH.size :]  # as it was written: one block in each chunk
+            yield chunk[LENGTH.size :]  # the chunk is exactly one block, as it was written
             continue
         buffer += chunk
         offset = 0

@@ -4,10 +4,10 @@ A view of a store in memory takes the sorted keys of that moment and registers a
 dict. Before the store changes or deletes a key for the first time, it puts the old item into the
 overlay of every view. A reader in another thread reads the dict first, and then lets the overlay
 take precedence. This is correct without a lock. If the reader saw the dict before the change, it
-has the old item, and the overlay can only hold the same one. If it saw the dict after the change,
-the overlay was filled before, and the reader checks it afterwards. This relies on the atomicity of
-single dict operations.
-A view uses memory for later changes until it is closed or garbage-collected.
+has the old item, and the overlay can only hold that same item. If it saw the dict after the change,
+the overlay was filled before, and the reader checks the overlay afterwards. This relies on the
+atomicity of single dict operations. A view uses memory for later changes until it is closed or
+garbage-collected.
 """
 
 from __future__ import annotations
@@ -67,12 +67,14 @@ class Overlays:
         self._numbers = itertools.count()
 
     def keep(self, key: bytes, old: Item) -> None:
-        """Store the old item for every view that has none for `key`, which is about to change."""
+        """Store the old item of `key`, which is about to change, for every view that has not stored
+        that key yet.
+        """
         for overlay in tuple(self.living.values()):
             overlay.setdefault(key, old)
 
     def register(self, view: StateView) -> weakref.finalize[[int, None], StateView]:
-        """Begin to keep old items for `view`; return the function that ends it."""
+        """Begin to keep old items for `view`. Return the function that stops keeping them."""
         number = next(self._numbers)
         self.living[number] = view.overlay
         release = weakref.finalize(view, self.living.pop, number, None)

@@ -40,13 +40,15 @@ class WriteAheadLog:
     """The write-ahead log of an open database. Only the writing thread changes it.
 
     Attributes:
-        held: The part of the log that is not completely in the file. It is empty otherwise.
+        held: The part of the log that is not completely in the file. This part is empty if the file
+            has every frame.
         held_since: When that part began, on the monotonic clock.
-        vfs: The name of a VFS that verifies each held frame that it reads. It is slower. The name is
-            empty if the path is not UTF-8, because APSW cannot pass such a path to a VFS in Python.
+        vfs: The name of a VFS that verifies each held frame that it reads. That VFS is slower. The
+            name is empty if the path is not UTF-8, because APSW cannot pass such a path to a VFS in
+            Python.
 
     Raises:
-        OSError: The file cannot be opened or read; so do the methods.
+        OSError: The file cannot be opened or read. The methods raise this error too.
     """
 
     def __init__(self, database: Path, page_bytes: int, files: Files) -> None:
@@ -80,10 +82,10 @@ class WriteAheadLog:
         self.held, self._page_crcs = Held(), array("L")
 
     def verify(self, held: Held) -> None:
-        """Read a part that was held, and that no checkpoint can have removed since.
+        """Verify a part of the log that was held, and that no checkpoint can have removed since.
 
         Raises:
-            Damaged: It is altered.
+            Damaged: That part is altered.
         """
         crc, step = 0, _FRAMES_PER_READ * self._frame_bytes
         for offset in range(0, held.size, step):
@@ -92,14 +94,18 @@ class WriteAheadLog:
             raise Damaged("a frame of the write-ahead log is altered", path=str(self.path), hint=REBUILD_HINT)
 
     def is_intact(self, page: bytes, offset: int) -> bool:
-        """Return whether bytes that SQLite has read are as they were written, if they are a held page."""
+        """Return whether bytes that SQLite has read are unaltered. Only the bytes of a held page
+        are checked.
+        """
         crcs = self._page_crcs
         frame, within = divmod(offset - HEADER_BYTES, self._frame_bytes)
         is_page = within == _FRAME_HEADER_BYTES and within + len(page) == self._frame_bytes
         return not (is_page and 0 <= frame < len(crcs)) or crc32(page) == crcs[frame]
 
     def has_commit_after(self, frames: int) -> bool:
-        """Return whether a commit follows the first `frames` frames, at which SQLite's recovery has stopped."""
+        """Return whether the log has a commit after the first `frames` frames, which are the frames
+        that SQLite's recovery has accepted.
+        """
         first = HEADER_BYTES + frames * self._frame_bytes
         return any(any(self._read(4, at + 4)) for at in range(first, self.size(), self._frame_bytes))
 
