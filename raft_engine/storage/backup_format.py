@@ -32,14 +32,15 @@ from raft_engine.types.membership import StoredMembership
 from raft_engine.types.unreadable import UNREADABLE
 
 BACKUP_VERSION: Final = 2
-"""Only a backup that lacks damaged keys has this version. An earlier release would not see that keys
-are missing, so it must refuse the file."""
+"""The version of a backup that lacks damaged keys. No other backup has this version. An earlier
+release would not see that keys are missing, so it must refuse the file.
+"""
 _COMPLETE_VERSION: Final = 1
 BACKUP_SUFFIX: Final = ".raftbackup"
 DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
 LEFT_OUT_BYTES_MAX: Final = 512 * 1024
 OFFLINE_SNAPSHOT: Final = "offline-"
-"""How the snapshot id begins in a backup that was made of a disk."""
+"""The prefix of the snapshot id in a backup that was made from the directory of a stopped node."""
 _MAGIC: Final = b"RAFTBKUP"
 _UNPACKED_BY: Final = {
     b"\x1f\x8b": "gunzip",
@@ -48,7 +49,7 @@ _UNPACKED_BY: Final = {
     b"BZh": "bunzip2",
     b"PK\3\4": "unzip",
 }
-"""By the first bytes of a compressed file."""
+"""The program that unpacks a compressed file, by the first bytes of the file."""
 _END_MAGIC: Final = b"RAFTBEND"
 _HEADER: Final = struct.Struct("<8sHHII")
 _END: Final = struct.Struct("<8sQ32s")
@@ -63,8 +64,9 @@ class LeftOut(msgspec.Struct, frozen=True):
     """The keys that are missing from a state because they are damaged.
 
     Attributes:
-        count: Their number.
-        keys: Their names, as far as these are known and fit into `LEFT_OUT_BYTES_MAX`.
+        count: The number of missing keys.
+        keys: The names of the missing keys, as far as the names are known and fit into
+            `LEFT_OUT_BYTES_MAX`.
     """
 
     count: int
@@ -96,24 +98,29 @@ class BackupDescription(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     incarnation: Incarnation
     """The incarnation of the node that made the backup."""
     taken_at: str
-    """RFC 3339, UTC. If the backup is `current`, it includes every write acknowledged before this
-    time."""
+    """The time of the backup (RFC 3339, UTC). If the backup is `current`, it includes every write
+    acknowledged before this time.
+    """
     last_log_id: LogId
     current: bool
-    """A quorum confirmed that no acknowledged write was missing."""
+    """Whether a quorum confirmed that no acknowledged write was missing."""
     membership: StoredMembership
-    """For information: a new cluster has its own members."""
+    """The members at the time of the backup, for information only. A new cluster has its own members."""
     id: str = ""
     """The id under which the node served the backup: an interrupted download continues with it."""
     state_machine: str
     """The kind of state: `raft_engine.kv.stream.STATE_MACHINE`, or the class of an application."""
     program: str
     committed: LogId | None = None
-    """Only if it was made of a disk: the last entry known to be committed. Later ones may not be."""
+    """The last entry known to be committed. Later entries may be uncommitted. Only a backup of a
+    stopped node's directory has this field.
+    """
     term_ends: tuple[LogId, ...] = ()
-    """Only if it was made of a disk: the last entry of each of the latest terms in its log."""
+    """The last entry of each of the latest terms in the node's log. Only a backup of a stopped
+    node's directory has this field.
+    """
     left_out: LeftOut | None = None
-    """Only if it was made of a damaged store: the keys that it lacks."""
+    """The keys that the backup lacks. Only a backup of a damaged store has this field."""
 
 
 _description_decoder = msgspec.json.Decoder(BackupDescription)
@@ -150,7 +157,9 @@ def encode_header(description: BackupDescription) -> bytes:
 
 
 class BackupChecksum:
-    """Computes the checksum of a backup while its bytes pass, and the end of the file."""
+    """Computes the checksum of a backup from the bytes that pass through, and builds the end of the
+    file.
+    """
 
     def __init__(self) -> None:
         self.size_bytes = 0
@@ -161,8 +170,8 @@ class BackupChecksum:
         self._digest.update(piece)
 
     def end(self) -> bytes:
-        """Return the bytes after the snapshot. Afterwards size and checksum are those of the whole
-        file.
+        """Return the bytes after the snapshot. After this call, the size and the checksum cover the
+        whole file.
         """
         covered = _END.pack(_END_MAGIC, self.size_bytes + _END.size, b"")[:_DIGEST_AT]
         self.update(covered)
@@ -172,8 +181,8 @@ class BackupChecksum:
 
     @property
     def sha256(self) -> str:
-        """The checksum of all bytes so far, in hexadecimal: for the complete file the output of
-        `sha256sum`.
+        """The checksum of all bytes so far, in hexadecimal. For the complete file, it equals the
+        output of `sha256sum`.
         """
         return self._digest.hexdigest()
 
@@ -207,17 +216,17 @@ def read_description(data: bytes, path: str) -> BackupDescription:
 class BackupReader:
     """Reads a backup once, sequentially.
 
-    Use nothing of it before `chunks` has ended without an exception: only then the file is known to
-    be complete and unaltered.
+    Do not use any of the data before `chunks` has ended without an exception. Only then is the file
+    known to be complete and unaltered.
     """
 
     def __init__(self, read: Callable[[int], bytes], path: str) -> None:
         """Read the description and the snapshot's metadata.
 
         Args:
-            read: like the method of a binary file: returns at most so many bytes, none only at the
-                end.
-            path: the name of the file in messages.
+            read: A function like `read` of a binary file. It returns at most the requested number
+                of bytes, and returns no bytes only at the end.
+            path: The name of the file in messages.
 
         Raises:
             Damaged: The backup is corrupt or incomplete.
@@ -243,7 +252,7 @@ class BackupReader:
 
     @property
     def size_bytes(self) -> int:
-        """The number of bytes read so far; after the last chunk the size of the file."""
+        """The number of bytes read so far. After the last chunk, this is the size of the file."""
         return self._checksum.size_bytes
 
     @property
@@ -313,7 +322,7 @@ class BackupReader:
 
 
 def _exactly(read: Callable[[int], bytes], count: int) -> bytes:
-    """Return so many bytes, fewer only at the end."""
+    """Return `count` bytes. Fewer bytes are returned only at the end of the data."""
     pieces = []
     while count and (piece := read(min(count, _READ_BYTES))):
         pieces.append(piece)

@@ -1,4 +1,6 @@
-"""The disk space that bulk work leaves to the log: a transfer, a backup, a view or a conversion."""
+"""Keeps disk space free for the log during bulk work: a snapshot transfer, a backup, a view or a
+conversion.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +12,14 @@ from raft_engine.storage.files import Files
 
 
 def require_space(files: Files, directory: Path, size_bytes: int, written_bytes: int = 0) -> None:
-    """Check that bulk work may write `size_bytes` more, after the `written_bytes` that it has on the disk.
+    """Check that bulk work may write `size_bytes` more, in addition to the `written_bytes` that it
+    has already written.
 
-    It must leave as much as it takes in all, but no more than the reserve.
+    The work must leave as much space free as it uses in total, but never has to leave more than the
+    reserve.
 
     Raises:
-        SnapshotDeferred: Less would be left.
+        SnapshotDeferred: Too little space would be left.
         OSError: The directory is gone.
     """
     free, needed = files.free_bytes(directory), size_bytes + min(size_bytes + written_bytes, BULK_RESERVE_BYTES)

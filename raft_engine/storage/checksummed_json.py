@@ -27,7 +27,7 @@ def decode(data: bytes, name: str, kind: type[T], *, newest: int, path: str) -> 
 
     Raises:
         NewerFormat: The version of the file is above `newest`.
-        msgspec.DecodeError: The data is no such file.
+        msgspec.DecodeError: The data does not have this format.
     """
     found = msgspec.json.decode(data, type=_envelope(name))
     if found.format > newest:

@@ -31,8 +31,8 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
     """Check that the log continues where the state machine ends.
 
     Args:
-        found: the log, which was reset to the newest snapshot if it did not reach that.
-        applied: the last entry of the state machine, or of the snapshot if that is newer.
+        found: The log. A log that ended before the newest snapshot has been reset to that snapshot.
+        applied: The last entry of the state machine, or of the snapshot if the snapshot is newer.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -59,7 +59,7 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
 
 
 def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:
-    """Return the error for a state machine that lacks what it had made durable."""
+    """Return the error for a state machine that lacks entries which it had already made durable."""
     return Damaged(
         f"the state machine has lost data: it ends at entry {applied.index} instead of {point.index}, and no snapshot has a copy of its data",
         path=str(directory),

@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 _SHORT_BYTES: Final = 32 * 1024
-"""Less than this is quicker to read again."""
+"""Data shorter than this is read again, which is quicker than combining the CRCs."""
 _POLYNOMIAL: Final = 0xEDB88320
 _ONE: Final = 0x80000000
 """Polynomials are reflected: the highest bit is x to the power of 0."""

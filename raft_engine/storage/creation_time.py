@@ -2,7 +2,7 @@
 
 A copied file has a new creation time, whatever tool copied it and whatever times that tool sets.
 Renaming, remounting, changing owner or mode, a power failure and a new kernel keep the creation
-time. So does an image of the whole disk, which cannot be detected.
+time. An image of the whole disk keeps the creation time too, so such a copy cannot be detected.
 Python does not report this time on Linux, so statx(2) is called directly.
 """
 
@@ -24,8 +24,8 @@ _BTIME_AT: Final = 80
 
 
 def created_at(path: Path) -> str:
-    """Return the creation time of the file at `path` in nanoseconds; empty: no such file, or the
-    file system does not store it.
+    """Return the creation time of the file at `path` in nanoseconds. The result is empty if there
+    is no such file, or if the file system does not store that time.
     """
     statx = _statx()
     if statx is None:
@@ -40,8 +40,8 @@ def created_at(path: Path) -> str:
 
 @functools.cache
 def _statx() -> Callable[..., Any] | None:
-    """Return the function of the C library; None: it has none (musl before 1.2.5, other
-    systems).
+    """Return `statx` of the C library, or None if the library lacks it (musl before 1.2.5, and
+    other systems).
     """
     function = getattr(ctypes.CDLL(None), "statx", None)
     return function if callable(function) else None

@@ -1,4 +1,5 @@
-"""All calls that access the disk, one method each, and other inputs of the stores from outside.
+"""All calls that access the disk, with one method for each call, and the stores' other inputs from
+outside.
 
 Stores access the disk only through this class, so a test can replace it with one that records,
 delays, truncates or fails calls. Files are private to their owner and never opened through a
@@ -128,7 +129,8 @@ class Files:
     def write_behind(self, descriptor: int) -> None:
         """Begin to write the file open as `descriptor` to the disk, so that its sync will be short.
 
-        A subclass, whose descriptors need not be those of the system, gets a call of `fdatasync`.
+        In a subclass, this method calls `fdatasync`, because the descriptors of a subclass need not
+        be real file descriptors.
         """
         if type(self) is Files:
             write_behind(descriptor)
@@ -308,7 +310,7 @@ def open_file(files: Files, path: Path, **options: bool) -> Iterator[int]:
 
 
 def sync_directories(files: Files, *directories: Path) -> None:
-    """Make the names in these directories durable; one that does not exist is skipped."""
+    """Make the names in these directories durable. A directory that does not exist is skipped."""
     for directory in directories:
         if files.exists(directory):
             files.fsync_dir(directory)

@@ -1,9 +1,9 @@
 """Links a log to the vote that belongs to it.
 
-A wipe moves a log aside and begins another one; an undo restores one. Each time, the new current
-log gets a new name, its generation. It is stored in the log's own directory and, together with the
-recovery marker, beside the vote. If the two differ, the log was moved by hand: with an older log
-the node would lack entries that it has acknowledged.
+A wipe moves a log aside and begins a new log, and an undo restores the old log. Each time, the new
+current log gets a new name, its generation. The generation is stored in the log's own directory
+and, together with the recovery marker, beside the vote. If the two copies differ, the log was moved
+by hand: with an older log the node would lack entries that it has acknowledged.
 
 The generation of one other log is stored beside the vote: the log retired by the wipe that the node
 is recovering from, which may be restored. A log that was never wiped has no generation.
@@ -38,7 +38,9 @@ def new_generation(files: Files) -> str:
 
 
 def read_generation(path: Path, files: Files) -> str:
-    """Return the generation of the log in a data directory or a retired one; "" if it has none."""
+    """Return the generation of the log in a data directory or a retired directory, or "" if the log
+    has no generation.
+    """
     file = path / LOG_DIRECTORY / GENERATION_NAME
     return files.read_whole(file).decode("utf-8", "replace").removesuffix("\n") if files.exists(file) else ""
 
@@ -55,7 +57,9 @@ def write_generation(path: Path, generation: str, files: Files) -> None:
 
 
 def named_generation(path: Path, files: Files) -> str:
-    """Return the generation of an existing log, durably. A log without a generation gets a new one."""
+    """Return the generation of an existing log, and make sure that the generation is durable. A log
+    without a generation gets a new generation.
+    """
     generation = read_generation(path, files)
     if generation:
         # a killed process may have left the file's name unsynced
@@ -83,7 +87,7 @@ def claim_log(path: Path, files: Files) -> None:
     it and keeps recovering, and the log that was in its place may be restored in the same way.
 
     Raises:
-        Damaged: It is another log.
+        Damaged: The log does not belong to the vote.
         StorageFailed: The disk failed.
     """
     with disk_errors("checking the log's generation", path):
@@ -126,10 +130,10 @@ def check_generation(path: Path, files: Files) -> None:
 
 
 def belongs(generation: str, stored: Generations) -> bool:
-    """Return whether the node may continue with a log: its own, or the one retired by the current
-    wipe.
+    """Return whether the node may continue with a log. The node may use its own log, or the log
+    that the current wipe has retired.
 
-    A crash, or a version without generations, may have stored none beside the vote.
+    A crash, or a version without generations, may have left no generation beside the vote.
     """
     return (
         generation == stored.generation or not stored.generation or (stored.retired != "" and generation == stored.retired)
@@ -137,8 +141,8 @@ def belongs(generation: str, stored: Generations) -> bool:
 
 
 def _name_next_log(path: Path, files: Files) -> None:
-    """Name the log that is about to be created, so that it belongs to the vote. There is none yet,
-    and nothing was acknowledged.
+    """Give a generation to the log that is about to be created, so that the log belongs to the
+    vote. No log exists yet, and nothing was acknowledged.
     """
     stored = read_generations(path, files)
     if stored.generation and read_generation(path, files) != stored.generation:
@@ -146,8 +150,8 @@ def _name_next_log(path: Path, files: Files) -> None:
 
 
 def _misplaced(path: Path, files: Files) -> tuple[str, Generations] | None:
-    """Return the generation of the log and those stored beside the vote if they differ; None also
-    without a log.
+    """Return the generation of the log and the generations stored beside the vote, if they do not
+    match. Return None if they match, or if there is no log.
     """
     if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         return None

@@ -33,8 +33,8 @@ def unname(files: Files, path: Path) -> int:
 
 
 def free(files: Files, descriptor: int) -> None:
-    """Truncate an unnamed file in steps, and close it. One that an operator has linked to another
-    name stays whole. Blocks.
+    """Truncate an unnamed file in steps, and close it. A file that an operator has linked to
+    another name is not truncated. This function blocks.
 
     Raises:
         OSError: A system call failed.

@@ -29,8 +29,9 @@ HARD_STATE_MAGIC: Final = b"RAFTHARD"
 class Generations(msgspec.Struct, frozen=True):
     """The generations that belong to the vote: see `generations`.
 
-    `generation`: of the current log; "": it was never wiped. `retired`: of the log retired by the
-    wipe that the node recovers from; "": there is none that may be restored.
+    `generation` belongs to the current log, and is "" if the node was never wiped. `retired`
+    belongs to the log retired by the wipe that the node is recovering from, and is "" if no log may
+    be restored.
     """
 
     generation: str = ""
@@ -53,7 +54,7 @@ class HardStateFile:
     """The hard state of one data directory."""
 
     def __init__(self, directory: Path, files: Files) -> None:
-        """Open the file. A missing one is created with the default hard state.
+        """Open the file. A missing file is created with the default hard state.
 
         Raises:
             Damaged: The stored data is corrupt.
@@ -72,8 +73,10 @@ class HardStateFile:
         return self._slots.is_dirty
 
     def save(self, hard_state: HardState, stored: Generations | None = None) -> None:
-        """Replace the hard state, and the generations if given; durable after `sync`. Without a
-        recovery, no retired log may be restored.
+        """Replace the hard state, and the generations if they are given. The change is durable
+        after `sync`.
+
+        If the node is not recovering, no retired log may be restored.
         """
         stored = stored or self.generations
         if hard_state.recovery is None and stored.retired:
@@ -82,8 +85,8 @@ class HardStateFile:
         self.value, self.generations = hard_state, stored
 
     def forbid_restore(self, last: LogIndex) -> None:
-        """Forbid to restore the retired log before the log gets an entry beyond the barrier:
-        entries acknowledged from then on are not in it.
+        """Forbid restoring the retired log, before the current log gets an entry beyond the
+        barrier. The retired log lacks the entries that are acknowledged from then on.
         """
         recovery = self.value.recovery
         if self.generations.retired and recovery is not None and last > recovery.until.index:

@@ -2,9 +2,9 @@
 bootstrap state.
 
 The incarnation is random and generated once, when the directory is created, so that a wiped node
-never gets its old one again. The boot counter rises durably with every start, so that a directory
-restored from an older copy can be distinguished from the one that ran last. The creation time of
-the hard state's file shows whether the directory was copied since its last start.
+never gets its old incarnation again. The boot counter rises durably with every start, so that a
+directory restored from an older copy can be distinguished from the directory that ran last. The
+creation time of the hard state's file shows whether the directory was copied since its last start.
 Source: docs/decisions/0009-incarnations-and-bootstrap.md, 0017-which-process-counts.md.
 """
 
@@ -32,8 +32,9 @@ from raft_engine.types.unreadable import UNREADABLE
 FILE_NAME: Final = "identity.json"
 LOCK_NAME: Final = "lock"
 FORMAT: Final = 2
-"""Written if an older program must refuse the directory instead of ignoring new fields
-(`_must_be_known`); otherwise 1."""
+"""The format that is written if an older program must refuse the directory instead of ignoring new
+fields (`_must_be_known`). Otherwise format 1 is written.
+"""
 _INCARNATION_BITS: Final = 128
 
 
@@ -51,10 +52,12 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     """The identity of a data directory.
 
     Attributes:
-        membership: The first configuration. It and `cluster_id` are set once the node has prepared.
+        membership: The first configuration. This field and `cluster_id` are set once the node has
+            prepared.
         boot_count: The number of starts.
         log_created: Whether entries may have been acknowledged, so that a missing log is a loss.
-        bootstrap_state: How far the node is in forming its cluster. The file calls it `birth`.
+        bootstrap_state: How far the node is in forming its cluster. In the file, this field is
+            called `birth`.
     """
 
     cluster: str
@@ -66,12 +69,15 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     membership: Membership = EMPTY_MEMBERSHIP
     log_created: bool = False
     boots: tuple[Boot, ...] = ()
-    """The last starts, newest first. A copy of this directory that runs elsewhere, or later, has
-    other names."""
+    """The names of the last starts, newest first. A copy of this directory that runs elsewhere, or
+    later, has different names.
+    """
     known: tuple[KnownBoot, ...] = ()
     """The last known start of each peer."""
     hard_state_created_at: str = ""
-    """The creation time of the file, which differs in a copy of the directory. Empty: unknown."""
+    """The creation time of the hard state's file, which differs in a copy of the directory. It is
+    empty if the time is unknown.
+    """
     ended_in_order: bool = False
     """Whether the last run ended cleanly; False while the node runs."""
     copied: Copied = Copied.NO
@@ -80,9 +86,9 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     """Why this node is excluded permanently: it runs on an older copy, or its cluster was
     replaced."""
     superseded_by: str = ""
-    """The id of the cluster that replaced this node's."""
+    """The id of the cluster that replaced this node's cluster."""
     replaces: Replaced = ()
-    """The clusters that this node's has replaced."""
+    """The clusters that this node's cluster has replaced."""
 
     @property
     def has_promised(self) -> bool:
@@ -91,8 +97,8 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
 
 
 def bootstrap_state(identity: Identity) -> BootstrapState:
-    """Return the bootstrap state. A node with a log belongs to its cluster, also if it missed the
-    start and the leader brought it in.
+    """Return the bootstrap state. A node with a log belongs to its cluster, even if the node missed
+    the bootstrap and got its log from the leader.
     """
     return BootstrapState.STARTED if identity.log_created else identity.bootstrap_state
 
@@ -142,23 +148,23 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def _must_be_known(identity: Identity) -> bool:
-    """Return whether the identity needs format 2: the node is excluded, its cluster replaced
-    another one, or it waits to join one.
+    """Return whether the identity needs format 2. That is the case if the node is excluded, if its
+    cluster replaced another cluster, or if the node waits to join a particular cluster.
     """
     waits_to_join = identity.bootstrap_state is BootstrapState.BLANK and identity.cluster_id and not identity.log_created
     return bool(identity.copied is not Copied.NO or identity.fenced or identity.replaces or waits_to_join)
 
 
 def open_or_create(directory: Path, cluster: str, node_id: NodeId, files: Files, *, starts: bool = True) -> Identity:
-    """Return the identity for this start: created if there is none, with its boot counter raised
-    durably.
+    """Return the identity for this start, with its boot counter raised durably. A missing identity
+    is created.
 
     Args:
-        starts: whether the node is going to run. A tool that only repairs the directory keeps the
+        starts: Whether the node is going to run. A tool that only repairs the directory keeps the
             counter, which thus shows whether the node ran meanwhile.
 
     Raises:
-        WrongDirectory: It belongs to another cluster or node.
+        WrongDirectory: The directory belongs to another cluster or node.
         Damaged: Stored data is corrupt.
         NewerFormat: A later version wrote the data.
     """
@@ -194,7 +200,11 @@ def _copied(identity: Identity, created_at: str) -> Copied:
 
 
 def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: NodeId) -> None:
-    """Raise WrongDirectory if the identity in `directory` is that of another node."""
+    """Check that the identity in `directory` belongs to this node.
+
+    Raises:
+        WrongDirectory: The identity belongs to another node or cluster.
+    """
     if (identity.cluster, identity.node_id) != (cluster, node_id):
         raise WrongDirectory(
             f"this directory belongs to node {identity.node_id} of cluster {identity.cluster!r}, "
@@ -221,7 +231,8 @@ class DirectoryLock:
         """Take the lock.
 
         Raises:
-            DirectoryLocked: Another process has it; the message contains its id.
+            DirectoryLocked: Another process holds the lock. The message contains the id of that
+                process.
         """
         self._files = files
         self._path = path = directory / LOCK_NAME
@@ -247,7 +258,7 @@ class DirectoryLock:
         """Check that the directory is still at its path.
 
         Raises:
-            StorageFailed: It was moved, removed or replaced.
+            StorageFailed: The directory was moved, removed or replaced.
             OSError: The disk does not answer.
         """
         if not self._files.is_still_at(self._descriptor, self._path):

@@ -32,9 +32,9 @@ class LogRun(msgspec.Struct, frozen=True):
     """A sequence of entries from one leader, which lasts until the next run or the end of the log.
 
     Attributes:
-        first_index: The index of its first entry that is not purged.
-        term: The term of its entries.
-        node_id: The leader that proposed them.
+        first_index: The index of the run's first entry that is not purged.
+        term: The term of the run's entries.
+        node_id: The leader that proposed the entries.
     """
 
     first_index: LogIndex
@@ -62,13 +62,15 @@ class LogState(msgspec.Struct, frozen=True):
 class WorksBeside(Protocol):
     """An optional interface for a store or state machine with background threads.
 
-    With it, an error in those threads stops the engine at once, instead of at the next call.
+    With this interface, an error in those threads stops the engine at once, instead of at the next
+    call.
     """
 
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
         """Register `on_failure`, replacing any earlier callback.
 
-        Call it, from any thread, when an error occurs, or at once if one has occurred already.
+        Call `on_failure`, from any thread, when an error occurs. Call it at once if an error has
+        already occurred.
         """
 
 
@@ -88,7 +90,7 @@ class KnowsSizes(Protocol):
 class SealsLater(Protocol):
     """An optional interface for a log whose `sync` also writes data that only the next start reads.
 
-    With it, no client waits for that data.
+    With this interface, no client waits for that data.
     """
 
     def sync_unsealed(self) -> None:
@@ -102,20 +104,21 @@ class SealsLater(Protocol):
 class MayTakeLong(Protocol):
     """An optional interface for a state machine that sometimes needs more than a few milliseconds.
 
-    Without it, `apply` and `snapshot` run on the engine's event loop, which meanwhile sends no
-    heartbeats and no answers.
+    Without this interface, `apply` and `snapshot` run on the engine's event loop, which meanwhile
+    sends no heartbeats and no answers.
     """
 
     def may_take_long(self) -> bool:
-        """Return whether `apply` or `snapshot` may take long now. It is then called in a thread,
-        and no other method meanwhile.
+        """Return whether `apply` or `snapshot` may take long now. If so, that method is called in a
+        thread, and no other method is called meanwhile.
         """
 
 
 class NeedsThread(Exception):
     """A state machine raises this in `apply` or `snapshot` to have the call repeated in a thread.
 
-    It must do so on the event loop only, and before it has changed anything.
+    The state machine may raise this exception only on the event loop, and before it has changed
+    anything.
     """
 
 
@@ -128,14 +131,14 @@ class ChecksWrites(Protocol):
     """
 
     def check(self, data: bytes) -> object:
-        """Raise an exception if `data` is not a valid command. Check the data alone, as the state
-        may change before it is applied.
+        """Raise an exception if `data` is not a valid command. Check only the data, because the
+        state may change before the command is applied.
         """
 
 
 def takes_data(check: object) -> bool:
-    """Return whether a state machine's `check` is that of `ChecksWrites`: the application may use
-    the name for something else.
+    """Return whether a state machine's `check` is the method of `ChecksWrites`. The application may
+    use the same name for something else.
     """
     if not callable(check) or inspect.iscoroutinefunction(check):
         return False
@@ -150,7 +153,7 @@ def takes_data(check: object) -> bool:
 
 
 def check_of(state_machine: object) -> Callable[[bytes], object] | None:
-    """Return the `check` of a state machine that `ChecksWrites`."""
+    """Return the `check` method of a state machine that implements `ChecksWrites`."""
     return state_machine.check if isinstance(state_machine, ChecksWrites) and takes_data(state_machine.check) else None
 
 
@@ -178,7 +181,7 @@ class HeldSnapshot(Protocol):
 class HoldsSnapshots(Protocol):
     """An optional interface for a snapshot store that can keep a replaced snapshot readable.
 
-    Without it, a backup fails if its snapshot is replaced meanwhile.
+    Without this interface, a backup fails if its snapshot is replaced meanwhile.
     """
 
     def hold(self, meta: SnapshotMeta) -> HeldSnapshot:
@@ -192,23 +195,24 @@ class HoldsSnapshots(Protocol):
 class DurableStateMachine(ABC):
     """An optional base class for a state machine on disk, whose own files serve as its snapshot.
 
-    A snapshot is then a point: a call of `make_durable`, and a small file. `snapshot` is called only
-    for a node that needs the state, for a backup, and with one or two voters. It may be called in any
-    thread, but never during `apply`; `apply` may then be called in another thread too.
+    A snapshot is then a checkpoint, called a point: a call of `make_durable`, and a small file.
+    `snapshot` is called only for a node that needs the state, for a backup, and in a cluster with
+    one or two voters. `snapshot` may be called in any thread, but never during `apply`. As a
+    result, `apply` may be called in another thread too.
 
-    The log is purged up to a point, so a node whose `applied` is older at its start refuses to run,
-    and must be rejoined. The state machine has to detect damage to its files itself.
+    The log is purged up to a point, so a node refuses to start if its `applied` is older than that
+    point. Such a node must be rejoined. The state machine has to detect damage to its files itself.
     """
 
     @abstractmethod
     def make_durable(self) -> int:
         """Make the effect of all entries applied so far survive a power failure, so that `applied`
-        returns at least the last of them at every later start.
+        returns at least the last of these entries at every later start.
 
-        It is called in a thread, while `apply` continues.
+        This method is called in a thread, while `apply` continues.
 
         Returns:
-            The approximate size of the state in bytes. The log is kept in proportion to it.
+            The approximate size of the state in bytes. The log is kept in proportion to this size.
 
         Raises:
             OSError: The disk failed. The engine stops.
@@ -231,11 +235,15 @@ class SendsFile(DurableStateMachine):
     """A durable state machine in one file, which a leader sends in place of a full snapshot."""
 
     file_format: ClassVar[str]
-    """A file is sent only between state machines that have the same name here."""
+    """The name of the file's format. A file is sent only between state machines with the same
+    format name.
+    """
 
     @abstractmethod
     def hold_file(self) -> HeldState:
-        """Return the file with the present state. It is called like `snapshot`."""
+        """Return the file with the present state. This method is called under the same conditions
+        as `snapshot`.
+        """
 
     @abstractmethod
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
@@ -248,7 +256,7 @@ class SendsFile(DurableStateMachine):
 
     @abstractmethod
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
-        """Replace the whole state by a checked and durable file: rename it, durably."""
+        """Replace the whole state with a checked and durable file, by renaming that file durably."""
 
 
 class LogStorage(Protocol):
@@ -263,7 +271,7 @@ class LogStorage(Protocol):
         """Return the content of the log. Called at the start, before the engine writes anything."""
 
     def hard_state(self) -> HardState:
-        """Return the saved hard state, or the default one."""
+        """Return the saved hard state, or the default hard state if none was saved."""
 
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
         """Return consecutive entries.
@@ -301,16 +309,16 @@ class LogStorage(Protocol):
 
 
 class SnapshotStorage(Protocol):
-    """The interface of the store for complete snapshots and one that is partly received.
+    """The interface of the store for complete snapshots, and for one partly received snapshot.
 
     A snapshot has the same bytes on every node; `raft_engine.storage.snapshot_format` encodes them.
     """
 
     def newest(self) -> SnapshotMeta | None:
-        """Return the newest complete snapshot, or None. Partial ones are removed at the start."""
+        """Return the newest complete snapshot, or None. Partial snapshots are removed at the start."""
 
     def build(self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]) -> SnapshotMeta:
-        """Write a snapshot durably and remove the older ones. This is called in a thread.
+        """Write a snapshot durably and remove the older snapshots. This method is called in a thread.
 
         Args:
             last_log_id: The last entry that the snapshot covers.
@@ -329,7 +337,7 @@ class SnapshotStorage(Protocol):
         """
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        """Return encoded bytes of a snapshot for sending, also while a newer one replaces it.
+        """Return encoded bytes of a snapshot for sending, even while a newer snapshot replaces it.
 
         Args:
             meta: The snapshot.
@@ -341,10 +349,11 @@ class SnapshotStorage(Protocol):
         """
 
     def receive(self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool) -> tuple[int, bool]:
-        """Store a part of a snapshot from the leader. It need not survive the process.
+        """Store a part of a snapshot from the leader. The part need not survive the process.
 
         Args:
-            meta: The snapshot. Another id than in the previous call starts over.
+            meta: The snapshot. If its id differs from the id in the previous call, the transfer
+                starts over.
             offset: The position of `data`. Bytes that are stored already are skipped, and data
                 after a gap is ignored.
             data: The encoded bytes.
@@ -355,7 +364,7 @@ class SnapshotStorage(Protocol):
         """
 
     def adopt(self, meta: SnapshotMeta) -> None:
-        """Make the received snapshot `meta` durable and the newest, and remove the older ones."""
+        """Make the received snapshot `meta` durable and the newest, and remove the older snapshots."""
 
     def close(self) -> None:
         """Release files."""
@@ -364,8 +373,8 @@ class SnapshotStorage(Protocol):
 class StateMachine(Protocol):
     """The interface of the application's replicated state.
 
-    One thread at a time calls it: the event loop's, or another one (see `MayTakeLong`). `restore`
-    may always be called in another thread.
+    Only one thread at a time calls the state machine: the thread of the event loop, or another
+    thread (see `MayTakeLong`). `restore` may always be called in another thread.
     """
 
     def applied(self) -> LogId:
@@ -387,11 +396,12 @@ class StateMachine(Protocol):
     def snapshot(self) -> Iterator[bytes]:
         """Return the current state in chunks.
 
-        Another thread consumes the iterator while `apply` continues, which must not affect it.
+        Another thread consumes the iterator while `apply` continues, so later entries must not
+        affect the chunks.
 
         Raises:
             SnapshotDeferred: No snapshot is possible now; the engine tries again later.
-            Exception: Any other one, except an error of storage, also postpones the snapshot, and
+            Exception: Any other exception, except a storage error, also postpones the snapshot, and
                 raises the alarm `snapshot_failed`.
         """
 

@@ -28,7 +28,7 @@ from raft_engine.types.snapshot import SnapshotMeta
 
 FIRST: Final = LogIndex(1)
 LAST: Final = LogIndex(2**63 - 1)
-"""As an end: up to the last entry."""
+"""A value for the end of a range, which means "up to the last entry"."""
 
 
 def read_marks(path: Path, files: Files) -> Marks:
@@ -46,7 +46,8 @@ def read_marks(path: Path, files: Files) -> Marks:
 
 
 def last_log_id(path: Path, files: Files) -> LogId:
-    """Return the last entry of the log in a data directory, or the purged one if the log is empty.
+    """Return the last entry of the log in a data directory, or the last purged entry if the log is
+    empty.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -61,7 +62,8 @@ def last_log_id(path: Path, files: Files) -> LogId:
 
 
 def last_readable(path: Path, files: Files | None = None) -> LogId:
-    """Return the last entry before the first damaged one, or the purged one if there is none.
+    """Return the last entry before the first damaged entry. If the log has no such entry, return
+    the last purged entry.
 
     Raises:
         Damaged, NewerFormat: The marks are unreadable.
@@ -108,14 +110,14 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
 
 
 def salvaged(data: bytes, path: Path) -> tuple[SegmentHeader, Scan]:
-    """Return the records of a segment before its first damaged one."""
+    """Return the records of a segment before its first damaged record."""
     header = decode_segment_header(data, str(path))
     return header, scan_segment(data, header, str(path))
 
 
 def newest_snapshot(path: Path, files: Files | None = None) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
-    """Return the newest snapshot of a data directory and its chunks, each verified when it is read;
-    None: there is none.
+    """Return the newest snapshot of a data directory and its chunks, or None if there is no
+    snapshot. Each chunk is verified when it is read.
 
     Raises:
         Damaged: The snapshot is corrupt. Reading the chunks may raise this too.

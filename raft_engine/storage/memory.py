@@ -1,7 +1,7 @@
 """Stores in memory, for tests, examples and the simulator.
 
-They follow every rule of the interface except durability: data survives `close`, but not the
-process.
+These stores follow every rule of the interface except durability: data survives `close`, but not
+the process.
 Source: openraft `stores/memstore`.
 """
 

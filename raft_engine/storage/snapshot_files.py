@@ -1,12 +1,12 @@
 """Snapshots on disk, built or received in a temporary file and then renamed.
 
-Only the newest one is used. Older ones are removed when a newer one is durable, except for the
-configured number of copies (by default none). A file that is being sent stays open, so the transfer
-can end even if the snapshot was removed. Incomplete files are removed at the next start after a
-crash, and at once after an error, as the disk may be full.
+Only the newest snapshot is used. Older snapshots are removed when a newer snapshot is durable,
+except for the configured number of copies (by default none). A file that is being sent stays open,
+so the transfer can end even if the snapshot was removed. Incomplete files are removed at the next
+start after a crash, and at once after an error, as the disk may be full.
 
-A point is a snapshot without data (`runtime/durable_points.py`). The file that a leader sends for
-one waits here under the point's id, until the state machine takes it.
+A point is a snapshot without data (`runtime/durable_points.py`). The file that a leader sends for a
+point waits here under the point's id, until the state machine takes the file.
 Source: Raft paper 7; dissertation 5.1; openraft `storage/v2/raft_state_machine.rs`.
 """
 
@@ -48,10 +48,11 @@ SNAPSHOT_DIRECTORY: Final = "snapshots"
 SNAPSHOT_SUFFIX: Final = ".snap"
 RECEIVED_SUFFIX: Final = ".state"
 OPEN_SNAPSHOTS_MAX: Final = 4
-"""The number of snapshots kept open for sending: the newest, and a few replaced ones with transfers
-in progress."""
+"""The number of snapshots kept open for sending: the newest snapshot, and a few replaced snapshots
+with transfers in progress.
+"""
 DAMAGED: Final = "it is damaged"
-"""How the reason begins for which a snapshot was rejected after its check."""
+"""The beginning of the reason that is given when a received snapshot fails its check."""
 _WRITE_BYTES: Final = 256 * 1024
 _ID_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 """An id becomes a file name. It comes from a peer, so it must not lead to another directory."""
@@ -65,11 +66,13 @@ CheckFile = Callable[[Path, LogId], None]
 
 
 class Rejection(NamedTuple):
-    """The latest snapshot that a node has not taken from a leader.
+    """The latest snapshot from a leader that this node has rejected.
 
     Attributes:
-        damaged_count: How many were damaged since the node last installed one.
-        lacks_space: Whether this one was too large for the disk, and not damaged.
+        damaged_count: How many received snapshots were damaged since the node last installed a
+            snapshot.
+        lacks_space: Whether this snapshot was rejected because it is too large for the disk, and
+            not because of damage.
     """
 
     meta: SnapshotMeta
@@ -79,8 +82,8 @@ class Rejection(NamedTuple):
 
 
 class _Receiving:
-    """A snapshot being received: `have` bytes are in the file. `is_verified`: it is complete, and
-    every checksum matches.
+    """A snapshot that is being received. `have` bytes are in the file. `is_verified` means that the
+    snapshot is complete and that every checksum matches.
     """
 
     __slots__ = ("descriptor", "have", "is_verified", "meta", "synced")
@@ -136,8 +139,8 @@ class SnapshotFiles:
         """Find the newest snapshot and remove the remains of a crash.
 
         Args:
-            keep: how many snapshots stay on disk, at least 1. More than one are wanted as copies of
-                the data, so none of them is a point.
+            keep: How many snapshots stay on disk, at least 1. With a higher number the snapshots
+                serve as copies of the data, so no snapshot is a point.
 
         Raises:
             Damaged: A header or end is damaged.
@@ -194,7 +197,7 @@ class SnapshotFiles:
         """Write a full snapshot into a file without a name, which exists until it is closed.
 
         Raises:
-            SnapshotDeferred: It would fill the disk.
+            SnapshotDeferred: The snapshot would fill the disk.
         """
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
         path = self.directory / f"{meta.snapshot_id}.tmp"
@@ -284,7 +287,9 @@ class SnapshotFiles:
     def receive(
         self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool, check_file: CheckFile | None = None
     ) -> tuple[int, bool]:
-        """As in `SnapshotStorage`. For a point, the bytes are a file that `check_file` verifies."""
+        """Store a part of a snapshot, as in `SnapshotStorage.receive`. For a point, the bytes are a
+        file that `check_file` verifies.
+        """
         with self._receiving_lock:
             if meta == self.newest():
                 return meta.size_bytes, True
@@ -324,7 +329,7 @@ class SnapshotFiles:
                 self._publish(self.directory / _RECEIVING_NAME, meta)
 
     def received_file(self, point: SnapshotMeta) -> Path | None:
-        """Return the file of an adopted point, unless the state machine has taken it."""
+        """Return the file of an adopted point, unless the state machine has already taken that file."""
         path = received_path(self.directory, point)
         return path if self._files.exists(path) else None
 
@@ -367,8 +372,8 @@ class SnapshotFiles:
             self._files.unlink(path)
 
     def _publish(self, path: Path, meta: SnapshotMeta) -> None:
-        """Make a durable file the newest snapshot, unless a newer one arrived meanwhile; then
-        remove those that are too old.
+        """Make a durable file the newest snapshot, unless a newer snapshot has arrived meanwhile.
+        Then remove the snapshots that are too old.
         """
         with self._lock:
             if self._kept and self._kept[-1].last_log_id > meta.last_log_id:
@@ -382,8 +387,8 @@ class SnapshotFiles:
             free(self._files, descriptor)
 
     def _remove_old(self) -> list[int]:
-        """Remove old snapshots. Of large unused files only the names are removed, and their
-        descriptors returned for `free`.
+        """Remove old snapshots. For a large unused file, remove only the name, and return the
+        file's descriptor for `free`.
         """
         unnamed = []
         for old in [meta for meta in self._kept[:-1] if meta.is_point or meta not in self._kept[-self._keep :]]:
@@ -401,7 +406,7 @@ class SnapshotFiles:
     # --- receiving --------------------------------------------------------------------------------
 
     def _receive_into(self, meta: SnapshotMeta) -> _Receiving:
-        """Return the transfer of this snapshot, and drop that of another one."""
+        """Return the transfer of this snapshot, and drop the transfer of any other snapshot."""
         if self._receiving is None or self._receiving.meta != meta:
             if not _ID_PATTERN.fullmatch(meta.snapshot_id):
                 raise StorageError(f"{meta.snapshot_id!r} is not a snapshot id", path=str(self.directory))
@@ -452,8 +457,8 @@ class SnapshotFiles:
         return partial(_read_at, self._files, descriptor, self.directory)
 
     def _shipping(self, snapshot_id: str) -> int:
-        """Return the open file of a snapshot, and close the least recently used one if there are
-        too many.
+        """Return the open file of a snapshot. If too many files are open, close the least recently
+        used file.
         """
         if snapshot_id in self._open:
             self._open.move_to_end(snapshot_id)
@@ -497,11 +502,12 @@ def received_path(directory: Path, point: SnapshotMeta) -> Path:
 def read_own_meta(read_at: Callable[[int, int], bytes], size: int, path: Path, files: Files) -> SnapshotMeta:
     """Return the metadata in a file of a directory of snapshots.
 
-    The name of a snapshot has random bits, so it shows whether the content is that of another file.
+    The name of a snapshot has random bits, so the name shows whether the content belongs to another
+    file.
 
     Raises:
         Damaged: The header or the end is altered, or the directory has no snapshot of that name.
-        NewerFormat: A later version wrote it.
+        NewerFormat: A later version wrote the file.
     """
     meta = read_meta(read_at, size, str(path))
     name = meta.snapshot_id + SNAPSHOT_SUFFIX

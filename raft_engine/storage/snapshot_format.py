@@ -4,10 +4,10 @@
     chunks    length, CRC-32, bytes: as the state machine returned them
     trailer   a length no chunk can have, number of chunks, size of the whole, CRC-32 of everything before
 
-The metadata in the header has `size_bytes` 0, as it is written before the size is known; the
-trailer has the size. Version 2 is a point: it has no chunks, and `size_bytes` is that of the state
-machine's files. Every other snapshot has version 1.
-The double checksum follows LevelDB's blocks and etcd's snapshot hash.
+The metadata in the header has `size_bytes` 0, because the header is written before the size is
+known; the trailer has the size. Version 2 is a point: it has no chunks, and `size_bytes` is the
+size of the state machine's files. Every other snapshot has version 1. The double checksum follows
+LevelDB's blocks and etcd's snapshot hash.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterat
 
 
 def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield chunks unchanged, but split those longer than readers accept."""
+    """Yield the chunks unchanged, but split each chunk that is longer than readers accept."""
     for chunk in chunks:
         if len(chunk) <= CHUNK_BYTES_MAX:
             yield chunk
@@ -129,7 +129,7 @@ def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
     Args:
         read_at: A function of offset and count that returns encoded bytes.
         size: The size of the encoded snapshot.
-        path: Its name, for error messages.
+        path: The snapshot's name, for error messages.
 
     Raises:
         Damaged: The snapshot is corrupt. Earlier chunks may have been yielded already.
@@ -140,8 +140,8 @@ def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
 
 
 def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[bytes]]:
-    """Return the metadata (without a size) and the chunks, as `read_chunks`, of a snapshot that is
-    followed by other bytes.
+    """Return the metadata and the chunks of a snapshot that is followed by other bytes. The
+    metadata has no size, and the chunks are the same as from `read_chunks`.
 
     `read_at` is called for ascending offsets, except that the prefix of the trailer is read twice.
 
@@ -188,10 +188,10 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
     Args:
         read_at: A function of offset and count that returns encoded bytes.
         meta: The description that the snapshot must match.
-        path: Its name, for error messages.
+        path: The snapshot's name, for error messages.
 
     Raises:
-        Damaged: The snapshot is corrupt, or is another one.
+        Damaged: The snapshot is corrupt, or does not match `meta`.
         StorageError: A later version wrote the snapshot.
     """
     found = read_meta(read_at, meta.size_bytes, path)
@@ -202,7 +202,9 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
 
 
 def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
-    """Return as `_read_header`, but refuse a point: it must never pass for an empty state."""
+    """Return the same as `_read_header`, but refuse a point, because a point must never be mistaken
+    for an empty state.
+    """
     meta, header = _read_header(read_at, size, path)
     if meta.is_point:
         raise Damaged("the snapshot is a point (a checkpoint), and has no data", path=path, offset=0)

@@ -1,8 +1,8 @@
 """File descriptors reserved for the log, in case the process has none left.
 
-An engine that cannot open its next segment ends. The service around it may use up all descriptors
-for a moment. So some are kept open here, and one is released for each file that could not be opened
-otherwise.
+An engine stops if it cannot open its next segment. The service around the engine may use up all
+descriptors for a moment. So some descriptors are kept open here, and one of them is released for
+each file that could not be opened otherwise.
 Source: servers use the same method to accept connections: libev's manual, "The special problem of
 accept()ing when you can't".
 """
@@ -17,10 +17,13 @@ from pathlib import Path
 from typing import Final, Protocol
 
 COUNT: Final = 8
-"""Beginning a segment while the previous index and a snapshot are written takes five files and
-directories at once."""
+"""The number of reserved descriptors. Beginning a segment while the previous index and a snapshot
+are being written needs five open files and directories at once.
+"""
 OF_A_DATABASE: Final = 3
-"""SQLite opens a database, its write-ahead log and the log's index."""
+"""The descriptors that one SQLite database needs: for its file, its write-ahead log and the log's
+index.
+"""
 _NONE_LEFT: Final = (errno.EMFILE, errno.ENFILE)
 
 
@@ -52,15 +55,16 @@ class SpareDescriptors:
         self.refill()
 
     def refill(self) -> None:
-        """Reserve released descriptors again, if the process has some."""
+        """Reserve the released descriptors again, if the process has free descriptors."""
         if len(self._held) < self.wanted:
             with suppress(OSError):
                 while len(self._held) < self.wanted:
                     self._held.append(self._open_null())
 
     def open(self, path: Path, flags: int, mode: int = 0) -> int:
-        """Call `os.open`, and release a reserved descriptor if there is no other. Another thread
-        may take it first, so all of them are tried.
+        """Call `os.open`, and release a reserved descriptor if the process has no free descriptor.
+        Another thread may take the released descriptor first, so all reserved descriptors are
+        tried.
         """
         while True:
             try:
@@ -70,8 +74,8 @@ class SpareDescriptors:
                     raise
 
     def close(self, descriptor: int) -> None:
-        """Call `os.close`, or keep the descriptor as a reserved one if one was released. Another
-        thread could take a closed one at once.
+        """Call `os.close`, or keep the descriptor to refill the reserve if a reserved descriptor
+        was released. Another thread could take a closed descriptor at once.
         """
         if len(self._held) < self.wanted and self._null is not None:
             self._system.dup2(self._null, descriptor, inheritable=False)

@@ -1,13 +1,12 @@
 """A small value that is replaced atomically with one write and one sync.
 
 The file has two slots, each in a page of its own: sequence number, length, checksum, value. A new
-value is written to the slot that does not hold the durable one, so an incomplete write leaves the
+value is written to the slot that does not hold the durable value, so an incomplete write leaves the
 old value intact. The valid slot with the highest sequence number counts. This takes one fdatasync
 on a file that never grows, whereas writing and renaming a new file takes two syncs, one of them of
 the directory. A durable value is also copied into the other slot, without waiting, so that a page
 that becomes unreadable does no harm. Opening the file makes one slot durable before the other is
-overwritten.
-The idea is that of SQLite's and LMDB's double meta pages.
+overwritten. The idea is that of SQLite's and LMDB's double meta pages.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ def encode_slot(magic: bytes, slot: Slot) -> bytes:
 
 
 def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
-    """Return the content of a page; None: it is damaged or was never written.
+    """Return the content of a page, or None if the page is damaged or was never written.
 
     Raises:
         NewerFormat: A later version wrote the data.
@@ -77,7 +76,7 @@ def newest_slot(slots: tuple[Slot | None, Slot | None], path: str, hint: str = R
     """Return the slot that counts.
 
     Raises:
-        Damaged: Neither is valid.
+        Damaged: Neither slot is valid.
     """
     valid = [slot for slot in slots if slot is not None]
     if not valid:
@@ -91,10 +90,10 @@ class TwoSlots:
     """An open file with two slots. Call `write`, then `sync`, both from one thread."""
 
     def __init__(self, files: Files, path: Path, magic: bytes, initial: bytes, hint: str = REBUILD_NODE_HINT) -> None:
-        """Open the file; a missing one is created with `initial`.
+        """Open the file. A missing file is created with the value `initial`.
 
         Args:
-            hint: the remedy if both copies are damaged.
+            hint: The remedy if both copies are damaged.
         """
         self._files = files
         self._path = path
@@ -117,7 +116,7 @@ class TwoSlots:
         return self._newest.value
 
     def write(self, value: bytes) -> None:
-        """Replace the value; durable after `sync`."""
+        """Replace the value. The new value is durable after `sync`."""
         newest = Slot(self._newest.sequence + 1, value)
         page = encode_slot(self._magic, newest)
         self.is_dirty = True
@@ -152,8 +151,8 @@ class TwoSlots:
             self._files.fdatasync(self._descriptor)
 
     def _copy(self) -> None:
-        """Copy the durable value into the other slot. The next `write` overwrites it, so no caller
-        waits for this.
+        """Copy the durable value into the other slot. The next `write` overwrites that copy, so no
+        caller waits for it.
         """
         page = encode_slot(self._magic, self._newest)
         self._files.pwrite(self._descriptor, page, (1 - self._durable_slot) * SLOT_BYTES)

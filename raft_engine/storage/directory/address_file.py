@@ -1,5 +1,5 @@
 """`addresses.json`: the current addresses of members that have moved, if the cluster's
-configuration has old ones.
+configuration still has their old addresses.
 
 When most members have moved at once, no leader can be elected to change the configuration. An
 operator gives the new addresses to each node, and the next leader writes them into the
@@ -24,7 +24,7 @@ NAME: Final = "addresses.json"
 
 
 def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
-    """Return the new addresses by node, or none if there is no file.
+    """Return the new addresses by node. The result is empty if there is no file.
 
     Raises:
         Damaged: The stored data is corrupt.

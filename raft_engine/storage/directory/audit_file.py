@@ -1,8 +1,8 @@
 """The audit log on disk: lines of JSON in `audit.jsonl`, and the older ones in `audit.jsonl.1` to
 `.7`.
 
-It is no part of a node's data: a wipe or a new cluster leaves it in its place. Lines are not
-synced, so the last ones may be missing after a power failure.
+The audit log is not part of a node's data, so a wipe or a new cluster leaves it in place. Lines are
+not synced, so the last lines may be missing after a power failure.
 Described in docs/internals/formats.md.
 """
 
@@ -18,7 +18,7 @@ from raft_engine.storage.files import Files
 FILE_NAME: Final = "audit.jsonl"
 FILE_BYTES: Final = 16 * 1024 * 1024
 FILES_KEPT: Final = 8
-"""With the current one."""
+"""The number of files that are kept, including the current file."""
 _READ_BYTES: Final = 256 * 1024
 _NAME: Final = re.compile(rf"{re.escape(FILE_NAME)}(\.[1-9])?")
 
@@ -48,7 +48,7 @@ class AuditFile:
                 self._files.close(file)
                 self._move_older()
                 file, size = self._files.open(self._path, create=True), 0
-            # a full disk may have cut off the line before
+            # A full disk may have cut off the previous line.
             is_torn = size > 0 and self._files.pread(file, 1, size - 1) != b"\n"
             self._files.pwrite(file, b"\n" * is_torn + line + b"\n", size)
         finally:
@@ -73,7 +73,7 @@ class AuditFile:
                 self._files.close(file)
 
     def _move_older(self) -> None:
-        """Rename each file to the next number; the oldest one is replaced."""
+        """Rename each file to the next number. The oldest file is replaced."""
         for number in range(FILES_KEPT - 1, 0, -1):
             newer = self._numbered(number - 1)
             if self._files.exists(newer):

@@ -10,8 +10,9 @@
     (replacement)
 
 The hard state is created before the identity, so an identity without a hard state has lost its
-vote. `log_created` is set before the first segment is created, so a missing log is a lost one. Both
-are refused: the node must not continue without its votes and acknowledged entries.
+vote. `log_created` is set before the first segment is created, so a log that is missing although
+`log_created` is set has been lost. In both cases the directory is refused: the node must not
+continue without its votes and acknowledged entries.
 Source: docs/rejoin.md; Raft paper figure 2.
 """
 
@@ -55,9 +56,11 @@ from raft_engine.types.replaced import KnownBoot, Replaced, merged
 
 STATE_MACHINE_DIRECTORY: Final = "sm"
 CLASS_FILE: Final = "served-class"
-"""In the state machine's directory: the value of --state-machine."""
+"""The file in the state machine's directory that holds the value of --state-machine."""
 KEYS_FILE: Final = "raftctl-keys"
-"""In the state machine's directory: raftctl's keys, if an application stores its own state."""
+"""The file in the state machine's directory that holds raftctl's keys, if an application stores its
+own state.
+"""
 SCRUB_FILE: Final = "scrubbed"
 DAMAGE_FILE: Final = "damaged"
 ENGINE_FILES: Final = frozenset({CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE})
@@ -100,9 +103,9 @@ class DataDir:
         """Lock the directory, read or create the identity, and open the stores.
 
         Args:
-            open_stores: False: the caller opens them later. A node whose log is damaged can then
-                still be wiped.
-            starts: whether the node is going to run; see `open_or_create`.
+            open_stores: With False, the caller opens the stores later. A node whose log is damaged
+                can then still be wiped.
+            starts: Whether the node is going to run; see `open_or_create`.
 
         Raises:
             DirectoryLocked: Another process has the directory open.
@@ -116,9 +119,10 @@ class DataDir:
         self._segment_bytes = segment_bytes
         self._prepare_ahead = prepare_ahead
         self.snapshots_to_keep = snapshots_to_keep
-        """Read each time the stores are opened."""
+        """The number of snapshots to keep. The value is read each time the stores are opened."""
         self._starts = starts
-        # the writer of the log marks the log as created, other threads change the rest
+        # The writer of the log marks the log as created, and other threads change the rest of the
+        # identity.
         self._identity_lock = threading.Lock()
         self._is_appending_first = False
         self._log: SegmentLog | None = None
@@ -190,8 +194,8 @@ class DataDir:
         """Exclude this node durably, also after later starts.
 
         Args:
-            superseded_by: the id of the cluster that replaced its own; "": it runs on an older
-                copy.
+            superseded_by: The id of the cluster that replaced this node's cluster, or "" if the
+                node is excluded because it runs on an older copy.
         """
         with self._identity_lock:
             if not self._identity.fenced:
@@ -205,13 +209,13 @@ class DataDir:
                 self._save_identity(msgspec.structs.replace(self._identity, replaces=together))
 
     def confirm_copy(self) -> None:
-        """Store durably that this copy is confirmed; its hard state is complete already."""
+        """Store durably that this copy is confirmed. The copy's hard state must already be complete."""
         with self._identity_lock:
             self._save_identity(msgspec.structs.replace(self._identity, copied=Copied.NO))
 
     def accept_copy(self) -> None:
-        """Let the next start use this copy as the directory of the node, as the operator has
-        confirmed that it is the newest.
+        """Let the next start use this copy as the node's directory, because the operator has
+        confirmed that this copy is the newest.
         """
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
@@ -226,8 +230,9 @@ class DataDir:
             self._save_identity(ended)
 
     def start_anew(self, replace: Callable[[], None]) -> None:
-        """Let `replace` exchange the content of the locked directory, and load its identity as a
-        start does. No other thread writes the old identity over the new one meanwhile.
+        """Let `replace` exchange the content of the locked directory, and load the new identity as
+        a start does. No other thread can overwrite the new identity with the old identity
+        meanwhile.
 
         Raises:
             Damaged, NewerFormat: The new data cannot be opened.
@@ -290,7 +295,7 @@ class DataDir:
 
     def ensure_first_entry(self) -> bool:
         """Write the first configuration into the log after the cluster was formed. Return whether
-        it was necessary.
+        the entry had to be written.
 
         Every first member writes the same bytes, so their logs agree before any node has led.
         Afterwards the log is marked as created: after a crash in between, the node can still be
@@ -314,7 +319,7 @@ class DataDir:
         return True
 
     def check_barrier(self, recover_until: LogId) -> None:
-        """Check that the barrier may be newer than the stop of this node. The engine must be
+        """Check that the barrier can have been written after this node stopped. The engine must be
         stopped.
 
         Raises:
@@ -326,8 +331,8 @@ class DataDir:
         """Move log, snapshots and state machine to a retired directory, and return its name. The
         vote is kept.
 
-        The engine must be stopped. The stores are closed; `open_stores` opens empty ones. A
-        repetition changes nothing.
+        The engine must be stopped. This method closes the stores, and `open_stores` then opens
+        empty stores. Repeating the call changes nothing.
 
         Raises:
             StorageFailed: The disk failed.
@@ -336,8 +341,8 @@ class DataDir:
         return wipe(self.path, recover_until, reason, self._files)
 
     def restore_retired(self, name: str) -> str:
-        """Undo a wipe, or a replacement of the whole directory, with the data in `name`. Return the
-        directory that has the current data now.
+        """Undo a wipe, or a replacement of the whole directory, with the retired data in `name`.
+        Return the directory to which the current data was moved.
 
         The engine must be stopped; the stores are closed.
 
@@ -409,8 +414,8 @@ class DataDir:
             self.mark_log_created()
 
     def _check_before_identity(self) -> None:
-        """Create the hard state of a new directory. Refuse a directory that has only one of
-        identity and hard state.
+        """Create the hard state of a new directory. Refuse a directory that has an identity without
+        a hard state, or the reverse.
         """
         has_identity = self._files.exists(self.path / IDENTITY_NAME)
         has_hard_state = self._files.exists(self.path / HARD_STATE_NAME)

@@ -21,8 +21,8 @@ FILE_NAME: Final = "contact.json"
 
 
 class Contact(msgspec.Struct, frozen=True):
-    """At the time `at` (RFC 3339, UTC) the log held everything that `leader` had acknowledged. It
-    ended with `last` or later.
+    """At the time `at` (RFC 3339, UTC), the log held everything that `leader` had acknowledged. The
+    log ended with `last` or a later entry.
     """
 
     at: str
@@ -46,8 +46,8 @@ def save_contact(directory: Path, contact: Contact, files: Files) -> None:
 
 
 def load_contact(directory: Path, files: Files) -> Contact | None:
-    """Return the content of the file; None: it does not exist or is unreadable, as a crash may
-    leave it empty.
+    """Return the content of the file, or None if the file is missing or unreadable. A crash may
+    leave the file empty.
 
     Raises:
         OSError: A system call failed.

@@ -41,8 +41,8 @@ def holds_data(path: Path, cluster: str, node_id: NodeId) -> bool:
 
 
 def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FSTAB) -> str:
-    """Return a sentence that says where the data of a node with an empty directory is; "" if there
-    is no sign of any.
+    """Return a sentence that says where the data of a node with an empty directory is, or "" if
+    there is no sign of data elsewhere.
 
     Args:
         path: the configured data directory, with its links unresolved.

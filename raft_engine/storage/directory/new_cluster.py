@@ -2,9 +2,9 @@
 joins it.
 
 A new cluster starts with a state: from a backup, or from the snapshot and log of a surviving node.
-It has one voter, its own cluster id and incarnation, and a log that continues far beyond any index
-of the old one (`common.first_numbers`). No old log or configuration is edited. Every other node
-starts empty and joins by ordinary membership changes.
+The new cluster has one voter, its own cluster id and incarnation, and a log that continues far
+beyond any index of the old cluster (`common.first_numbers`). No old log or configuration is edited.
+Every other node starts empty and joins by ordinary membership changes.
 Described in docs/disaster.md.
 """
 
@@ -36,17 +36,25 @@ from raft_engine.types.vote import Vote
 _SCRATCH_NAME: Final = "replay"
 
 Source = Callable[[Path], Iterable[bytes]]
-"""Returns the chunks of the first state. It may keep files in the given directory until they are
-consumed."""
+"""A function that returns the chunks of the first state. It may keep files in the given directory
+until the chunks are consumed.
+"""
 OpenMachine = Callable[[Path], AbstractContextManager[StateMachine]]
-"""Yields a state machine with the files in the given directory, or an empty one."""
+"""A function that yields a state machine with the files in the given directory, or an empty state
+machine.
+"""
 Build = Callable[[Path, Iterable[bytes], LogId, Files], int]
-"""Writes a state durably into an empty directory, as its state machine keeps it. Returns its size."""
+"""A function that writes a state durably into an empty directory, in the state machine's own
+format, and returns the state's size.
+"""
 
 
 class StateKind(NamedTuple):
-    """A kind of state machine. `name`: its name in backups. `as_of` returns its state with another
-    last entry. With `build`, a new cluster begins with a point instead of a full snapshot.
+    """A kind of state machine.
+
+    `name` is the name of the kind in backups. `as_of` returns a state with a different last entry.
+    If `build` is set, a new cluster begins with a point (a checkpoint snapshot) instead of a full
+    snapshot.
     """
 
     name: str
@@ -64,13 +72,13 @@ def begin_cluster(
     files: Files,
     build: Build | None = None,
 ) -> str:
-    """Make a locked data directory that of the first and only voter of a new cluster. Return the
-    directory with its old data, "" if it had none.
+    """Turn a locked data directory into the directory of a new cluster's first and only voter.
+    Return the directory that holds the old data, or "" if there was no old data.
 
     The old data is only moved after the whole state was read, written and verified.
 
     Args:
-        base: the entry after which the log continues; the state counts as its result.
+        base: The entry after which the log continues. The state counts as the result of that entry.
 
     Raises:
         StorageError: The state cannot be used.
@@ -100,11 +108,11 @@ def begin_cluster(
 
 
 def join_cluster(path: Path, identity: Identity, files: Files) -> str:
-    """Make a locked data directory an empty one that only the cluster with the identity's id can
-    add.
+    """Turn a locked data directory into an empty directory. Only the cluster with the id in
+    `identity` can then add the node.
 
     Returns:
-        As `begin_cluster`.
+        The directory that holds the old data, or "" if there was no old data.
 
     Raises:
         StorageError: The data cannot be read or used.

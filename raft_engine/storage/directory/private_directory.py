@@ -1,9 +1,9 @@
 """Creates a data directory and restricts it to its owner.
 
-Other programs set permissions on it, too: systemd creates a `StateDirectory=` with mode 0755, and
-the kubelet sets the group's bits at each mount of a volume with an `fsGroup`. The node removes them
-again, but only if the directory is empty or contains the data of a node: `data_dir = "/srv/www"`
-must not lock other users out.
+Other programs set permissions on the directory, too: systemd creates a `StateDirectory=` with mode
+0755, and the kubelet sets the group's bits at each mount of a volume with an `fsGroup`. The node
+removes those permissions again, but only if the directory is empty or contains the data of a node:
+`data_dir = "/srv/www"` must not lock other users out.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ _OTHERS: Final = 0o077
 _OF_A_FIRST_START: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{FILE_NAME}.tmp"}
 """Files left by an interrupted first start, before there is an identity."""
 _NOT_MADE_BY_US: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP}
-"""Errors of a parent directory that the node cannot have created: it is not readable, or its file
-system is read-only."""
+"""The errors from a parent directory that the node cannot have created, because that directory is
+unreadable or its file system is read-only.
+"""
 _logger = logging.getLogger("raft_engine.storage")
 
 
@@ -35,7 +36,8 @@ def prepare_directory(directory: Path, files: Files) -> None:
     """Create `directory` for its owner alone, or restrict it to its owner.
 
     Raises:
-        WrongDirectory: It is not a directory, has another owner, or its mode cannot be changed.
+        WrongDirectory: The path is not a directory, has another owner, or its mode cannot be
+            changed.
     """
     if not files.exists(directory):
         files.make_parents(directory)
@@ -60,9 +62,9 @@ def check_private(directory: Path, files: Files) -> int:
     its mode.
 
     Raises:
-        WrongDirectory: It is not a directory, has another owner, or is open to others and has other
-            files.
-        OSError: It does not exist.
+        WrongDirectory: The path is not a directory, has another owner, or is open to others and has
+            other files.
+        OSError: The path does not exist.
     """
     owner, mode = files.owner_and_mode(directory)
     if not stat.S_ISDIR(mode):

@@ -37,7 +37,7 @@ from raft_engine.types.unreadable import UNREADABLE
 INCOMING_NAME: Final = "incoming"
 REPLACEMENT_NAME: Final = "replacement.json"
 UPLOAD_NAME: Final = "upload.tmp"
-"""A backup that arrives; it counts for nothing after the process."""
+"""The file name of a backup that is being uploaded. The file is of no use after the process has ended."""
 REPLACED_NAME: Final = "replaced.json"
 PARTS: Final = (IDENTITY_NAME, HARD_STATE_NAME, *RETIRED_PARTS, *PLAN_NAMES, CONTACT_NAME)
 """All files of a node. The identity is moved first and restored last, so that no program starts
@@ -45,8 +45,8 @@ with incomplete data."""
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """Stored beside retired data: the incarnation that replaced it, and where its log began. `why`:
-    for people.
+    """The note stored beside retired data. It names the incarnation that replaced the data, and the
+    entry at which the new log began. `why` is an explanation for people.
     """
 
     incarnation: Incarnation
@@ -55,7 +55,9 @@ class Replaced(msgspec.Struct, frozen=True):
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """A replacement: the new files (`parts`), and where the old data `goes` ("" if there was none)."""
+    """The plan of a replacement. `parts` are the new files. `goes` is the directory for the old
+    data, or "" if there was no old data.
+    """
 
     comes: str
     goes: str
@@ -69,8 +71,8 @@ def is_replaced(directory: Path, files: Files) -> bool:
 
 
 def why_replaced(directory: Path, files: Files) -> str | None:
-    """Return a description of what replaced the data in `directory`; None: nothing did, or it is
-    unreadable.
+    """Return a description of what replaced the data in `directory`, or None if the data was not
+    replaced or the note is unreadable.
 
     Raises:
         OSError: A system call failed.
@@ -95,10 +97,10 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
     """Replace everything in a locked data directory with the content of `comes`, durably.
 
     Args:
-        begins: the last entry of the new log.
+        begins: The last entry of the new log.
 
     Returns:
-        The name of the directory with the old data; "": there was none.
+        The name of the directory with the old data, or "" if there was no old data.
 
     Raises:
         StorageError: The data cannot be read or used.
@@ -136,7 +138,8 @@ def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
     and the restored identity.
 
     Raises:
-        WouldLose: Entries were acknowledged since, or it belongs to another replacement.
+        WouldLose: Entries were acknowledged since the replacement, or the data belongs to another
+            replacement.
         StorageError: The data directory cannot be used.
         StorageFailed: The disk failed.
     """
@@ -185,8 +188,8 @@ def _finish(path: Path, plan: _Plan, files: Files) -> None:
 
 
 def _move_old(path: Path, plan: _Plan, files: Files) -> None:
-    """Move the old files away. A file is an old one if the new one has not been moved yet, or does
-    not exist.
+    """Move the old files away. A file counts as old if its replacement has not been moved into
+    place yet, or if it has no replacement.
     """
     for part in PARTS:
         if not files.exists(path / part) or (part in plan.parts and not files.exists(path / plan.comes / part)):
@@ -205,7 +208,7 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
     """Return the plan in the content of a file.
 
     Raises:
-        Damaged: It is invalid, or names a file that no replacement moves.
+        Damaged: The plan is invalid, or names a file that no replacement moves.
     """
     try:
         plan = msgspec.json.decode(data, type=_Plan)
@@ -247,7 +250,9 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
 
 
 def last_replaced(path: Path, present: Identity | None, files: Files) -> str:
-    """Return the name of the directory whose data the present data replaced; "": there is none."""
+    """Return the name of the directory whose data the present data replaced, or "" if there is no
+    such directory.
+    """
     for name in files.names(path):
         if present is not None and is_replaced(path / name, files):
             with suppress(StorageError):
@@ -265,10 +270,11 @@ def _read_replaced(directory: Path, files: Files) -> Replaced:
 
 
 def _written_since(path: Path, begins: LogId, files: Files) -> str:
-    """Return a description of what clients may have written after the entry `begins`; "": nothing.
+    """Return a description of what clients may have written after the entry `begins`, or "" if they
+    wrote nothing.
 
-    A snapshot counts only if the log no longer shows what is in it, as a node also takes snapshots
-    of its own entries.
+    A snapshot counts only if the log no longer shows what the snapshot contains, because a node
+    also takes snapshots of its own entries.
     """
     shown = begins.index
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):

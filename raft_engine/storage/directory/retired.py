@@ -1,9 +1,10 @@
 """Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
 
-The cluster holds every write that a wipe has retired, as the wipe followed a barrier, and
-every write of an earlier incarnation, as a quorum of the others has admitted the present one. That is not
-so for the data of an earlier cluster, which the present one may continue only in part, or not at all.
-A directory that an operator has renamed or replaced by a link is left alone.
+The cluster holds every write that a wipe has retired, because the wipe followed a barrier. The
+cluster also holds every write of an earlier incarnation, because a quorum of the other nodes has
+admitted the present incarnation. There is no such guarantee for the data of an earlier cluster,
+because the present cluster may have taken over only a part of that data, or none of it. A directory
+that an operator has renamed or replaced by a link is left alone.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ _ONLY_COPY: Final = "it may be the only copy of writes to an earlier cluster"
 
 
 class Retired(NamedTuple):
-    """One directory. `reason`: why it was retired. `kept` says why the data must stay, and is None if the data may be removed."""
+    """One retired directory. `reason` says why the data was retired. `kept` says why the data must
+    stay, and is None if the data may be removed.
+    """
 
     name: str
     size_bytes: int
@@ -46,7 +49,9 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
     with disk_errors("listing retired data", path):
         names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
         found: list[Retired] = []
-        held: LogId | None = None  # up to which the cluster of the directories so far is continued; None: it is this one
+        # The last entry taken over from the cluster of the directories so far, or None for the
+        # present cluster.
+        held: LogId | None = None
         for directory in (path / name for name in reversed(names)):
             if directory.is_symlink() or not directory.is_dir():
                 continue
@@ -63,7 +68,7 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
             elif (note := read_note(directory, files)) is not None:
                 reason = note.recovery.reason
                 kept = _ONLY_COPY if held is not None and note.recovery.until > held else None
-                if kept is not None:  # only the newer directories show that it is of an earlier cluster
+                if kept is not None:  # only the newer directories show that this directory belongs to an earlier cluster
                     found = [_kept_if_replaced(path, one, files) for one in found]
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
             found.append(Retired(directory.name, size_bytes, reason, kept))
@@ -86,8 +91,8 @@ def _kept_if_replaced(path: Path, one: Retired, files: Files) -> Retired:
 def remove_retired(path: Path, name: str, files: Files) -> None:
     """Delete a directory that `list_retired` has returned.
 
-    The directory is renamed first, so that a part of it is never mistaken for complete data. The next
-    start removes what a crash leaves.
+    The directory is renamed first, so that a part of it is never mistaken for complete data. The
+    next start removes anything that a crash has left behind.
 
     Raises:
         StorageFailed: The disk failed.

@@ -1,4 +1,4 @@
-"""The file in which a node keeps what it knows to be wrong with its state machine."""
+"""The file in which a node records the known problems of its state machine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     """The findings that outlast a restart.
 
     Attributes:
-        reason: What a read has found.
+        reason: The damage that a read has found.
         differs: How the state differs from that of other nodes.
         is_copy: Whether the state comes from a copy of a running node, and was not compared yet.
     """

@@ -6,8 +6,8 @@ Finally the plan is moved to the retired data as `retired.json`, which describes
 start completes an interrupted wipe. The undo works in the same way. The marker comes first: from
 then on the node does not campaign, whatever is left of its log.
 
-Retired data belongs to one wipe, the one that the node is recovering from, and is identified by the
-generation of its log (`generations`).
+Retired data can be restored only for the wipe that the node is recovering from. That data is
+identified by the generation of its log (`generations`).
 Described in docs/rejoin.md.
 """
 
@@ -60,15 +60,15 @@ from raft_engine.types.snapshot import NO_SNAPSHOT
 
 
 def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | None:
-    """Check that a barrier may be newer than the stop of the node. Return the last entry known to
-    be in its log, if any.
+    """Check that a barrier can have been written after the node stopped. Return the last entry
+    known to be in the node's log, if any.
 
-    The barrier is written while the node is stopped, after every entry that it acknowledged, so its
-    log cannot contain a later one. Nothing is changed. Unreadable data is ignored, as a damaged log
-    is a reason for a wipe.
+    The barrier is written while the node is stopped, after every entry that the node acknowledged,
+    so the node's log cannot contain a later entry. Nothing is changed. Unreadable data is ignored,
+    as a damaged log is a reason for a wipe.
 
     Raises:
-        WouldLose: Going on would lose data.
+        WouldLose: The log reaches the barrier, so a wipe could lose data.
     """
     known = max(_readable_ends(path, files), default=None)
     if known is not None and known >= recover_until:
@@ -84,7 +84,7 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
 def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     """Retire the data in a closed data directory, and return the directory that it was moved to.
 
-    If a wipe was interrupted, or the node has received nothing since the last one, that wipe is
+    If a wipe was interrupted, or the node has received nothing since the last wipe, that wipe is
     continued, possibly with a later barrier.
 
     Raises:
@@ -106,12 +106,12 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
 
 
 def restore(path: Path, name: str, files: Files) -> str:
-    """Restore retired data in a closed data directory, and return the directory that has the
-    current data now.
+    """Restore retired data in a closed data directory, and return the directory to which the
+    current data was moved.
 
     Raises:
         StorageError: The directory does not exist.
-        WouldLose: It belongs to another wipe, or entries beyond the barrier may have been
+        WouldLose: The data belongs to another wipe, or entries beyond the barrier may have been
             acknowledged.
         StorageFailed: The disk failed.
     """
@@ -186,8 +186,8 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
 
 
 def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
-    """Return the plan of a wipe that has begun. If a version without generations began it, add
-    them.
+    """Return the plan of a wipe that has begun. If a version without generations began the wipe,
+    add generations to the plan.
     """
     plan = load_plan(path / WIPE_NAME, Wipe, files)
     if plan is None or plan.generation:
@@ -222,10 +222,11 @@ def _wipe_before_anything_came(path: Path, files: Files) -> Wipe | None:
 
 
 def _name_older_wipes(path: Path, files: Files) -> None:
-    """Name the logs wiped by a version without generations: the current one, and the one that may
-    be restored.
+    """Give generations to two logs that a version without generations left after a wipe: the
+    current log, and the log that may be restored.
 
-    The latter is the log of the newest wipe, if the node is still recovering from it.
+    The log that may be restored is the log of the newest wipe, if the node is still recovering from
+    that wipe.
     """
     names = [name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)]
     if not names or not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
@@ -255,7 +256,8 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
         note = Wipe(plan.aside, present or Recovery(BEFORE_LOG, "undone"), present)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
     for part in PARTS:
-        # A part is a current one if the retired part has not been moved yet, or never existed.
+        # A part belongs to the current data if the retired part has not been moved back yet, or
+        # never existed.
         is_present = files.exists(retired / part) or part not in plan.parts
         if is_present and files.exists(path / part):
             files.rename(path / part, aside / part)
@@ -326,7 +328,7 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
             hint="put the snapshots back into the retired directory",
         )
     note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
-    # the state before is unknown, or belongs to several wipes
+    # The state before the wipe is unknown, or belongs to several wipes.
     if note is None or note.recovery != hard_state.recovery:
         return Wipe(name, hard_state.recovery, hard_state.recovery)
     return note

@@ -1,7 +1,9 @@
-"""The plans of a wipe and of its undo. They are stored before the operation, to complete it after a
-crash, and beside retired data, to restore it.
+"""The plans of a wipe and of its undo.
 
-`wipe` executes them; docs/internals/formats.md describes the files.
+A plan is stored before the operation, so that the operation can be completed after a crash. A plan
+is also stored beside retired data, so that the data can be restored.
+
+`wipe` executes the plans, and docs/internals/formats.md describes the files.
 """
 
 from __future__ import annotations
@@ -37,10 +39,11 @@ class Wipe(msgspec.Struct, frozen=True):
 
     Attributes:
         before: The recovery marker before the wipe, which an undo restores.
-        generation: That of the new log; "" if a version without generations began the wipe.
-        retires: The generation of the retired log; "" if it did not belong to the node, and so may
-            not be restored.
-        retired_before: The generation that could be restored until then.
+        generation: The generation of the new log, or "" if a version without generations began the
+            wipe.
+        retires: The generation of the retired log, or "" if that log did not belong to the node,
+            and so may not be restored.
+        retired_before: The generation that could be restored before this wipe.
     """
 
     retired: str
@@ -54,8 +57,8 @@ class Wipe(msgspec.Struct, frozen=True):
 class Restore(msgspec.Struct, frozen=True):
     """The plan to undo a wipe.
 
-    The retired directory holds `parts`, and the current data goes to `aside`. The other fields are
-    those of `Wipe`.
+    The retired directory holds `parts`, and the current data goes to `aside`. The other fields have
+    the same meaning as in `Wipe`.
     """
 
     retired: str
@@ -79,7 +82,8 @@ def holds_retired_data(directory: Path, files: Files) -> bool:
 
 
 def read_note(directory: Path, files: Files) -> Wipe | None:
-    """Return the description beside retired data; None: there is none, or it is invalid.
+    """Return the description stored beside retired data, or None if the description is missing or
+    invalid.
 
     Raises:
         OSError: A system call failed.
@@ -111,7 +115,7 @@ def new_name(path: Path, files: Files) -> str:
 
 
 def load_plan(file: Path, kind: type[Plan], files: Files) -> Plan | None:
-    """Return the plan in `file`; None: the file does not exist."""
+    """Return the plan in `file`, or None if the file does not exist."""
     if not files.exists(file):
         return None
     return decode_plan(files.read_whole(file), kind, str(file))
@@ -121,7 +125,7 @@ def decode_plan(data: bytes, kind: type[Plan], path: str) -> Plan:
     """Return the plan in the content of a file.
 
     Raises:
-        Damaged: It is invalid, or names a file that a wipe does not move.
+        Damaged: The plan is invalid, or names a file that a wipe does not move.
     """
     try:
         plan = msgspec.json.decode(data, type=kind)
@@ -140,6 +144,6 @@ def _check_moves(plan: Wipe | Restore, path: str) -> None:
 
 def is_name(name: str) -> bool:
     """Return whether a directory of this name may contain retired data. An operator may have
-    renamed it.
+    renamed the directory.
     """
     return Path(name).name == name and name not in {"", "..", *PARTS} and "\0" not in name

@@ -1,8 +1,9 @@
 """Explains problems in a data directory: their consequence for votes and acknowledged entries, and
 the next steps.
 
-An incomplete write after all durable entries was never acknowledged. The next start drops it, so it
-is no problem. Everything else that is missing or altered belongs to one of the kinds below.
+An incomplete write after all durable entries was never acknowledged. The next start drops that
+write, so it is not a problem. Everything else that is missing or altered belongs to one of the
+kinds below.
 Source: docs/rejoin.md (what is lost with the log and with the vote); protocol-aware recovery (FAST
 2018).
 """

@@ -16,7 +16,9 @@ from typing import Final
 from raft_engine.storage.identity import LOCK_NAME
 
 ATTEMPTS_MAX: Final = 5
-"""A write in progress is finished after a moment, whereas damage remains until the last attempt."""
+"""How often a file is read before it counts as damaged. A write in progress is finished after a
+moment, whereas damage remains until the last attempt.
+"""
 _LOCKS: Final = Path("/proc/locks")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 
@@ -46,8 +48,8 @@ def _as_in_locks(path: Path) -> str:
     """Return the file as `/proc/locks` identifies it: device and inode, as inode numbers are unique
     only on one device.
 
-    The device is that of the file system. btrfs and overlayfs report another one for their files,
-    so it is read from the mount.
+    `/proc/locks` names the device of the file system. btrfs and overlayfs report a different device
+    for their files, so the device is read from the mount table.
     """
     descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:

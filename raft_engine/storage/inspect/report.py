@@ -1,8 +1,8 @@
 """Inspects a data directory and reports its content and problems, for `raft-engine inspect`.
 
 No file is written, no lock is taken, and a damaged file does not prevent the inspection of the
-others. While a node is running, a part may be read in the middle of a write: it is read again, and
-only a problem that remains counts.
+other files. While a node is running, a part may be read in the middle of a write. Such a part is
+read again, and only a problem that remains counts.
 Source: etcd `etcdutl`; own.
 """
 
@@ -92,7 +92,7 @@ _OURS: Final = frozenset(
 )
 
 _OF_A_STORE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
-"""What SQLite leaves beside the database of the key-value store."""
+"""The names of the files that SQLite leaves beside the database of the key-value store."""
 _OF_A_LOG: Final = re.compile(
     rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
 )
@@ -104,8 +104,8 @@ def is_data_directory(path: Path) -> bool:
 
 
 def data_directories_near(path: Path) -> list[Path]:
-    """Return the data directories that the user may have meant with `path`: its parent, or
-    otherwise up to three below it.
+    """Return the data directories that the user may have meant by `path`: the parent of `path`, or
+    else up to three directories below `path`.
     """
     if is_data_directory(path.parent):
         return [path.parent]
@@ -156,7 +156,7 @@ def describe(
 
 
 class _Sealed(NamedTuple):
-    """A segment that is followed by another one."""
+    """A segment that is followed by another segment."""
 
     path: Path
     header: SegmentHeader
@@ -166,8 +166,8 @@ class _Sealed(NamedTuple):
 
 
 class _Inspection:
-    """One inspection of a directory. `problems` collects errors, `notes` other facts worth
-    knowing.
+    """One inspection of a directory. `problems` collects errors, and `notes` collects other facts
+    worth knowing.
     """
 
     def __init__(self, path: Path, progress: Progress) -> None:
@@ -185,8 +185,8 @@ class _Inspection:
         """The memberships in the readable part of the log."""
 
     def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
-        """Return the result of `look`, or None if the part is unreadable. Repeat it if the files
-        changed meanwhile.
+        """Return the result of `look`, or None if the part is unreadable. Call `look` again if the
+        files changed meanwhile.
         """
         known = len(self.problems), len(self.notes)
         result = None
@@ -344,8 +344,11 @@ class _Inspection:
         return reports
 
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
-        """Add the report on the state machine, and check that it matches log and snapshots. Return
-        False if it lacks the data of a point, which exist nowhere else.
+        """Add the report on the state machine, and check that the state machine matches the log and
+        the snapshots.
+
+        Return False if the state machine lacks the data of a point, because no other file has that
+        data.
         """
         point = self._point()
         is_trusted = self._is_trusted(report or {}, point)
@@ -356,7 +359,8 @@ class _Inspection:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
         has_data = point is None or (is_trusted and not problems)
-        # the files of an application cannot be read, and a running node may be beyond the report
+        # The files of an application cannot be read, and a running node may have advanced since the
+        # report.
         is_known = report is not None or not self.application_files()
         if point is not None and has_data and is_known and applied < point and holder_of(self._path) is None:
             self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
@@ -379,7 +383,7 @@ class _Inspection:
             message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
             self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
         elif is_foreign:
-            del report["applied"]  # of another history
+            del report["applied"]  # that entry belongs to another cluster's history
             error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
             return False
@@ -465,8 +469,8 @@ class _Inspection:
         return None
 
     def _noted_damage(self, directory: Path, paths: list[Path]) -> None:
-        """Add damage that a running node has found. It is a problem even if the disk returns
-        correct data now.
+        """Add the damage that a running node has found. That damage is a problem even if the disk
+        now returns correct data.
         """
         note = load_note(directory, self._files)
         if note is None or all(path.name != note.segment for path in paths):
@@ -477,7 +481,7 @@ class _Inspection:
             self._problem(error, Part.LOG)
 
     def _check_never_created(self, directory: Path) -> None:
-        """A node that has acknowledged nothing may lack a log; otherwise report its loss."""
+        """Report the loss of a missing log. Only a node that has acknowledged nothing may lack a log."""
         identity = self.found_identity
         if self._is_retired or (identity is not None and not identity.log_created):
             return
@@ -545,7 +549,7 @@ class _Inspection:
         return "wrong"
 
     def _inspect(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
-        """Return the result of `look`. If it fails, add a problem and return None."""
+        """Return the result of `look`. If `look` fails, add a problem and return None."""
         try:
             return look()
         except StorageError as error:

@@ -1,8 +1,8 @@
 """Checks that the files of a log match.
 
-The marks durably list which segments must exist. If a segment is missing or does not follow the one
-before, or if durable records are altered, acknowledged entries are lost and the log must not be
-used.
+The marks durably list which segments must exist. If a segment is missing or does not follow the
+previous segment, or if durable records are altered, acknowledged entries are lost and the log must
+not be used.
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 
@@ -43,9 +43,9 @@ class Marks(msgspec.Struct, frozen=True):
     Attributes:
         newest: The first index of the newest segment, or 0.
         truncate_after: A truncation in progress.
-        durable: The last entry that was durable when the marks were written, as they are when the
-            log is closed. Seals record this too, but the last seal may share its sector with the
-            last record.
+        durable: The last entry that was durable when the marks were written. The marks are also
+            written when the log is closed. Seals record this too, but the last seal may share its
+            sector with the last record.
         owner: The `SegmentHeader.owner` of this log's segments, or 0 if an earlier release wrote the marks.
             The segments of other nodes have the same names and valid checksums, so only this number
             tells them apart.
@@ -116,7 +116,7 @@ def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
 
 
 def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) -> None:
-    """Check that a segment follows the entry `last` (None: it is the first one).
+    """Check that a segment follows the entry `last`. `last` is None for the first segment.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -136,7 +136,7 @@ def load_segment(
     """Return a segment's header and records.
 
     Args:
-        last: the last entry of the segment before, None for the first one.
+        last: The last entry of the previous segment, or None for the first segment.
 
     Raises:
         Damaged: Durable data is altered or missing. An incomplete write at the end of the newest
@@ -165,7 +165,7 @@ def load_segment(
 
 
 def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: Path) -> None:
-    """Check that the log reaches its purge mark, and that the entry there is the purged one.
+    """Check that the log reaches its purge mark, and that the entry there is the last purged entry.
 
     Raises:
         Damaged: The stored data is corrupt.

@@ -2,9 +2,10 @@
 log at once.
 
 A start does not read all of a long log, so it may miss the damage. The record is stored in the
-directory of the log and moves with it: to the retired data with a wipe, and back with its undo. It
-is removed when the segment that it names was purged or replaced by a snapshot.
-Protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes damage from loss, too.
+directory of the log and moves with that directory: a wipe moves the record to the retired data, and
+the undo of the wipe moves it back. The record is removed when the segment that it names was purged
+or replaced by a snapshot. Protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes
+damage from loss, too.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def decode_note(data: bytes, path: str) -> DamageNote:
     """Return the record in the content of a file.
 
     Raises:
-        Damaged: It is unreadable, so the damaged place is unknown.
+        Damaged: The record is unreadable, so the damaged place is unknown.
         NewerFormat: A later version wrote the data.
     """
     try:
@@ -68,7 +69,7 @@ def decode_note(data: bytes, path: str) -> DamageNote:
 
 
 def load_note(directory: Path, files: Files) -> DamageNote | None:
-    """Return the record in a log's directory; None: there is none.
+    """Return the record in a log's directory, or None if there is no record.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -81,7 +82,7 @@ def load_note(directory: Path, files: Files) -> DamageNote | None:
 
 def note_damage(directory: Path, error: Damaged, files: Files) -> None:
     """Record damage of a segment durably, unless there is a record already. If the disk fails, only
-    log it.
+    log the failure.
     """
     segment = Path(error.path)
     if segment.suffix != SEGMENT_SUFFIX or files.exists(directory / NOTE_NAME):

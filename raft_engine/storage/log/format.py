@@ -4,7 +4,7 @@
     then      records (see `types/entry`), one after the other, and seals between them (see `seal`)
     then      zeros to the end of the file; in version 2, the earlier content of the file
 
-A seal states how many bytes of this file were durable when it was written. It decides what an
+A seal states how many bytes of this file were durable when it was written. The seals decide what an
 invalid record means:
 
     a later seal says it was durable    corruption: an acknowledged entry is damaged, the log must not be used
@@ -36,7 +36,9 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
 
 VERSION: Final = 2
-"""1: the file contained zeros; 2: it was a segment before."""
+"""The newest version of a segment. In version 1 the file was filled with zeros, and in version 2
+the file was another segment before.
+"""
 _MAGIC: Final = b"RAFTSEGM"
 _SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
@@ -73,7 +75,8 @@ class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
 class Problem(msgspec.Struct, frozen=True):
     """The first place in a segment that is neither record nor seal nor the zeros at its end.
 
-    `is_rot`: the data there was durable. Otherwise it is an incomplete write.
+    `is_rot` is true if the data at that place was durable, and so is corrupt. Otherwise the problem
+    is an incomplete write.
     """
 
     reason: str
@@ -145,10 +148,10 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     million entries.
 
     Args:
-        durable_upto: entries up to this one were durable, whatever the seals say.
+        durable_upto: The entries up to this index were durable, whatever the seals say.
 
     Raises:
-        NewerFormat: A record of a later version.
+        NewerFormat: A later version wrote a record.
     """
     seals, is_reused = header.seals, header.is_reused
     scan = Scan(array("I"), header.previous, [], [], SEGMENT_HEADER_BYTES, len(data) if is_reused else _data_end(data))

@@ -4,13 +4,13 @@
     summary   msgpack, see `SegmentIndex`
     table     where each record begins: little-endian, 4 bytes each; its CRC-32 is in the summary
 
-An index is stored beside its segment, and written when the next segment has begun. It is derived
-data: it is never synced, errors with it are not fatal, and it can be rebuilt from the records. It
-is only used for exactly this segment followed by exactly the same next segment; both have random
-salts, so after a truncation and new writes the index no longer matches. When a record is read, its
-own checksum decides; `content_crc` shows whether any byte of the segment has changed.
-The summary is what etcd and LevelDB rebuild at each start, the table is Kafka's offset index,
-dense.
+An index is stored beside its segment, and written when the next segment has begun. An index is
+derived data: it is never synced, its errors are not fatal, and it can be rebuilt from the records.
+An index is used only for exactly this segment followed by exactly the same next segment. Both
+segments have random salts, so after a truncation and new writes the index no longer matches. When a
+record is read, its own checksum decides; `content_crc` shows whether any byte of the segment has
+changed. The summary is what etcd and LevelDB rebuild at each start, and the table is a dense form
+of Kafka's offset index.
 """
 
 from __future__ import annotations
@@ -41,9 +41,13 @@ _CRC_BYTES: Final = 4
 _OFFSET_BYTES: Final = 4
 _READ_BYTES: Final = 1024 * 1024
 UNKNOWN_CRC: Final = -1
-"""Replaces the checksum of the content in memory while a thread computes it; never on disk."""
+"""A placeholder for the checksum of the content while a thread computes that checksum. The
+placeholder is never written to disk.
+"""
 _FIRST_READ_BYTES: Final = 4096
-"""Nearly every summary is shorter, and the disk reads a whole page anyway."""
+"""The size of the first read of an index. Nearly every summary is shorter, and the disk reads a
+whole page anyway.
+"""
 
 _logger = logging.getLogger("raft_engine.storage")
 
@@ -51,8 +55,8 @@ _logger = logging.getLogger("raft_engine.storage")
 class SegmentIndex(msgspec.Struct, frozen=True):
     """The summary of a full segment.
 
-    `end`: no record lies after this byte. `next_salt`: the salt of the next segment. `content_crc`:
-    CRC-32 of the bytes before `end`, or `UNKNOWN_CRC`.
+    No record lies after the byte `end`. `next_salt` is the salt of the next segment. `content_crc`
+    is the CRC-32 of the bytes before `end`, or `UNKNOWN_CRC`.
     """
 
     header: SegmentHeader
@@ -86,7 +90,7 @@ def index_path(segment: Path) -> Path:
 
 
 def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: int) -> SegmentIndex:
-    """Return the index of a segment with the records `found`; `next_salt` is that of the next
+    """Return the index of a segment with the records `found`. `next_salt` is the salt of the next
     segment.
     """
     return SegmentIndex(
@@ -121,7 +125,7 @@ def write_index(files: Files, segment: Path, index: SegmentIndex, offsets: array
 
 
 def read_index(files: Files, segment: Path, size: int) -> SegmentIndex | None:
-    """Return the summary beside a segment of `size` bytes; None: there is no valid one."""
+    """Return the summary beside a segment of `size` bytes, or None if there is no valid summary."""
     data = _read(files, segment, 0, _FIRST_READ_BYTES)
     summary_bytes = _summary_bytes(data)
     if summary_bytes is None or summary_bytes > size:
@@ -133,9 +137,7 @@ def read_index(files: Files, segment: Path, size: int) -> SegmentIndex | None:
 
 
 def read_table(files: Files, segment: Path, index: SegmentIndex) -> array[int] | None:
-    """Return where each record begins; None: the table beside the segment does not match
-    `index`.
-    """
+    """Return where each record begins, or None if the table beside the segment does not match `index`."""
     summary_bytes = _summary_bytes(_read(files, segment, 0, _HEAD.size))
     if summary_bytes is None:
         return None
@@ -159,8 +161,8 @@ def content_crc(files: Files, descriptor: int, end: int) -> int:
 
 
 def _read(files: Files, segment: Path, offset: int, count: int) -> bytes:
-    """Return bytes of the index beside a segment; fewer, or none, if they do not exist or are
-    unreadable.
+    """Return bytes of the index beside a segment. The result is short or empty if the bytes do not
+    exist or are unreadable.
     """
     try:
         with open_file(files, index_path(segment), write=False) as descriptor:
@@ -173,7 +175,7 @@ def _read(files: Files, segment: Path, offset: int, count: int) -> bytes:
 
 
 def _summary_bytes(data: bytes) -> int | None:
-    """Return the length of the summary from an index's head; None: the head is unknown."""
+    """Return the length of the summary from an index's head, or None if the head is not recognised."""
     if len(data) < _HEAD.size:
         return None
     magic, version, _reserved, summary_bytes, _crc = _HEAD.unpack_from(data)

@@ -1,7 +1,7 @@
 """Writes the index of a full segment in a separate thread.
 
 The checksum over 16 MiB would take the log's writer longer than the rest of a batch, and no caller
-waits for an index: a start without it reads the segment instead.
+waits for an index. If the index is missing, a start reads the segment instead.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ class IndexWriter:
     writer.
 
     Args:
-        beside: False: everything runs in the caller's thread.
+        beside: Whether to write in the background. With False, everything runs in the caller's
+            thread.
     """
 
     def __init__(self, files: Files, reader: SegmentReader, *, beside: bool) -> None:
@@ -35,8 +36,8 @@ class IndexWriter:
         self._thread: threading.Thread | None = None
 
     def begin(self, segment: Segment, index: SegmentIndex, descriptor: int, offsets: array[int]) -> None:
-        """Begin to write the index of a segment. `descriptor` is its open file, which is closed
-        afterwards.
+        """Begin to write the index of a segment. `descriptor` is the segment's open file, which is
+        closed afterwards.
         """
         self.wait()
         if not self._beside:

@@ -23,7 +23,7 @@ def memberships_in(entries: Sequence[Entry]) -> list[StoredMembership]:
     """Return the memberships in entries.
 
     Raises:
-        msgspec.MsgspecError: One is unreadable.
+        msgspec.MsgspecError: A membership is unreadable.
     """
     return [StoredMembership(entry.log_id, decode_membership(entry.data)) for entry in entries if entry.kind == _MEMBERSHIP]
 
@@ -37,8 +37,8 @@ class Outline:
         self.memberships: list[StoredMembership] = []
 
     def add(self, entries: Sequence[Entry], memberships: Sequence[StoredMembership]) -> None:
-        """Add consecutive entries, at least one, that follow the known ones; `memberships` are
-        those in them.
+        """Add at least one entry. The entries must be consecutive and follow the known entries.
+        `memberships` are the memberships among the new entries.
         """
         last = entries[-1]
         if self.runs and not memberships and (last.term, last.node_id) == (self.runs[-1].term, self.runs[-1].node_id):
@@ -63,7 +63,9 @@ class Outline:
         self.upto = min(self.upto, after)
 
     def forget_upto(self, upto: LogIndex) -> None:
-        """Remove what is purged. A run that continues begins after it."""
+        """Forget the entries up to `upto`, which were purged. A run that continues beyond `upto`
+        then begins at the next entry.
+        """
         if self.upto <= upto:
             self.runs, self.memberships, self.upto = [], [], upto
             return

@@ -34,7 +34,8 @@ from raft_engine.types.log_id import BEFORE_LOG
 
 TABLES_MAX: Final = 8
 """The number of tables in memory, which is the number of followers that can read old entries at
-once. 16 MiB of small entries have a table of 1 MiB."""
+once. The table for 16 MiB of small entries takes 1 MiB.
+"""
 
 
 class SegmentReader:
@@ -98,7 +99,7 @@ class SegmentReader:
     # --- for the writer ---------------------------------------------------------------------------
 
     def add(self, segment: Segment) -> None:
-        """Make a new segment the active one. The one before is full."""
+        """Make a new segment the active segment. The previous segment is then full."""
         with self.lock:
             if self._segments:
                 self._touch(self._segments[-1])
@@ -133,7 +134,7 @@ class SegmentReader:
     # --- helpers ----------------------------------------------------------------------------------
 
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
-        """Return the entries; None: entries were removed from the log meanwhile."""
+        """Return the entries, or None if entries were removed from the log meanwhile."""
         with self.lock:
             changes = self._changes
             first, last = self.purged.index + 1, self._segments[-1].last_index if self._segments else 0
@@ -186,9 +187,9 @@ class SegmentReader:
 
     def _find(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> tuple[Segment, array[int], int] | None:
         """Return the segment with entry `first`, the positions of the requested records, and the
-        end of the last one.
+        end of the last record.
 
-        None: the entry was dropped meanwhile.
+        Return None if the entry was dropped meanwhile.
         """
         while True:
             with self.lock:
@@ -202,8 +203,8 @@ class SegmentReader:
             self._table_of(segment)
 
     def _table_of(self, segment: Segment) -> array[int]:
-        """Return the positions of a segment's records, from its index or, if that is invalid, from
-        the records.
+        """Return the positions of a segment's records. They are read from the segment's index or,
+        if the index is invalid, from the records.
         """
         with self.lock:
             table, index = segment.offsets, segment.index
@@ -223,8 +224,8 @@ class SegmentReader:
         return table
 
     def _touch(self, segment: Segment) -> None:
-        """Record that a segment's table was used, and drop the least recently used one. Call it
-        with the lock held; the table of the active segment is never dropped.
+        """Record that a segment's table was used, and drop the least recently used table. The table
+        of the active segment is never dropped. Call this method with the lock held.
         """
         if segment.index is None:
             return
@@ -235,8 +236,8 @@ class SegmentReader:
 
 
 def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> list[Entry]:
-    """Return the entries whose records begin at `offsets` of the file; `data` begins with the first
-    one.
+    """Return the entries whose records begin at `offsets` of the file. `data` begins with the first
+    of these records.
     """
     entries: list[Entry] = []
     for index, offset in enumerate(offsets, first):
@@ -253,8 +254,8 @@ def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> li
 def _range_of(
     segment: Segment, offsets: array[int], first: LogIndex, upto: LogIndex, bytes_max: int
 ) -> tuple[array[int], int]:
-    """Return the positions of the requested records within `bytes_max`, at least one, and the end
-    of the last one.
+    """Return the positions of the requested records that fit into `bytes_max`, and the end of the
+    last such record. At least one record is included.
     """
     position = first - segment.first_index
     limit = min(segment.count, upto - segment.first_index + 1)

@@ -2,9 +2,8 @@
 
 Removing a file waits for the journal of the file system, and the disk then frees its blocks. For
 all segments of a purge this takes hundreds of milliseconds for each GiB, in which the log's writer
-would acknowledge nothing. The log's marks are durable before, so the next start completes what a
-crash interrupts.
-`gradual_delete` does the same with a single large file.
+would acknowledge nothing. The log's marks are durable before the removal begins, so the next start
+completes what a crash interrupts. `gradual_delete` does the same with a single large file.
 """
 
 from __future__ import annotations
@@ -34,11 +33,12 @@ def remove_segment(files: Files, path: Path) -> None:
 
 
 class SegmentRemoval:
-    """Used only by the log's writer. No later segment may have the name of one that is removed
-    here.
+    """Removes segments for the log's writer, which is the only user. No later segment may have the
+    name of a segment that is removed here.
 
     Args:
-        beside: False: everything runs in the caller's thread.
+        beside: Whether to remove in the background. With False, everything runs in the caller's
+            thread.
     """
 
     def __init__(self, files: Files, *, beside: bool) -> None:
@@ -48,13 +48,13 @@ class SegmentRemoval:
         self._gate = threading.Lock()
         self._thread: threading.Thread | None = None
         self._hurry = threading.Event()
-        """Set while the writer waits for the end; there are no pauses then."""
+        """Set while the writer waits for the removal to end. The thread then works without pauses."""
 
     def begin(self, paths: Iterable[Path]) -> None:
         """Remove these segments in this order.
 
         Raises:
-            OSError: Only in the caller's thread.
+            OSError: A removal failed. This is raised only if the work runs in the caller's thread.
         """
         if not self._beside:
             for path in paths:
@@ -90,8 +90,8 @@ class SegmentRemoval:
             pacer.pause()
 
     def _remove(self, path: Path) -> None:
-        """Remove one segment durably: the disk frees its blocks now, and not those of all segments
-        with a later sync of the log.
+        """Remove one segment durably. The disk then frees this segment's blocks now, instead of
+        freeing the blocks of all segments during a later sync of the log.
         """
         remove_segment(self._files, path)
         self._files.fsync_dir(path.parent)

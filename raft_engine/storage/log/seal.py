@@ -1,16 +1,17 @@
 """Seals: marks between the batches of a segment that show which data is valid.
 
-A seal states how many bytes of its file were durable when it was written. There is one before every
-batch and one after every sync; the latter is overwritten by that of the next batch. Its checksum
-covers its position and the segment's random salt, so client data cannot imitate one.
+A seal states how many bytes of its file were durable when it was written. A seal is written before
+every batch and after every sync. The seal after a sync is overwritten by the seal of the next
+batch. A seal's checksum covers the seal's position and the segment's random salt, so client data
+cannot imitate a seal.
 
 If the file contained zeros before, only zeros or an incomplete write can follow the last record. A
 reused file may contain older entries there. In such a file a seal also has the length of its batch,
-and a checksum over the salt and the checksums of its records. So older data in the gaps of an
-incomplete write is not mistaken for a part of the batch, and without a seal nothing was written.
-The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored.
-The recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) have the
-same question.
+and a checksum over the salt and the checksums of the batch's records. So older data in the gaps of
+an incomplete write is not mistaken for a part of the batch, and without a seal nothing was written.
+The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored. The
+recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
+problem.
 """
 
 from __future__ import annotations
@@ -30,12 +31,14 @@ SEAL_BYTES: Final = _PLAIN.size
 BATCH_SEAL_BYTES: Final = _BATCH.size
 PLAIN_MARK: Final = 0xB5E1A55E
 LEAST_MARK: Final = 0x80000000
-"""The smallest mark; no record is that long."""
+"""The smallest mark of a seal. No record is that long, so a mark cannot be mistaken for the length
+of a record.
+"""
 
 
 class Seal(NamedTuple):
-    """Bytes before `durable` were durable; `batch_bytes` of records follow, and `batch_crc` covers
-    their checksums.
+    """One seal. The bytes before `durable` were durable. `batch_bytes` of records follow the seal,
+    and `batch_crc` covers the checksums of those records.
     """
 
     durable: int
@@ -44,8 +47,8 @@ class Seal(NamedTuple):
 
 
 class Before(NamedTuple):
-    """The result of all seals after a position: `durable`, as in a seal, and `written`, the end of
-    the last seal's batch.
+    """What all seals after a position say together. `durable` has the same meaning as in a seal,
+    and `written` is the end of the last seal's batch.
     """
 
     durable: int
@@ -77,7 +80,7 @@ class Seals:
         return _BATCH.pack(self.mark, crc, durable, batch_bytes, batch_crc)
 
     def at(self, data: bytes, offset: int) -> Seal | None:
-        """Return the seal at `offset`; None: there is no valid one."""
+        """Return the seal at `offset`, or None if there is no valid seal."""
         if offset + self.size > len(data):
             return None
         mark, crc, *said = (_BATCH if self.covers_batches else _PLAIN).unpack_from(data, offset)
@@ -87,8 +90,8 @@ class Seals:
         return Seal(*said) if self.covers_batches else Seal(said[0], 0, 0)
 
     def is_whole(self, data: bytes, since: int, seal: Seal) -> bool:
-        """Return whether the records at `since` are those of the seal. Their own checksums show
-        whether each is valid.
+        """Return whether the records at `since` are the records that the seal covers. Each record's
+        own checksum shows whether that record is valid.
         """
         checksums = checksums_in(data, since, since + seal.batch_bytes)
         return checksums is not None and crc32(checksums, self._salt) == seal.batch_crc
@@ -112,8 +115,8 @@ def checksums_of(records: Sequence[bytes]) -> bytes:
 
 
 def checksums_in(data: bytes, since: int, until: int) -> bytes | None:
-    """Return the checksums of the records between two positions; None: there are no complete
-    records.
+    """Return the checksums of the records between two positions, or None if the range does not
+    consist of complete records.
     """
     found: list[bytes] = []
     if until > len(data):

@@ -3,14 +3,14 @@
 Rules:
 - After a crash the log is in the state after some prefix of the calls: writes to the hard state and
   to the log wait for each other.
-- A segment is synced before the next one begins, so only the last one can end with an incomplete
-  write.
+- A segment is synced before the next segment begins, so only the last segment can end with an
+  incomplete write.
 - `marks` durably contains the purge point, the newest segment, and a truncation in progress, which
-  the segments must match. It is written before files are removed. So the next start completes an
-  interrupted removal, and detects files that are missing for other reasons.
-- Every full segment has an index beside it (`index`). A start reads the indexes and decodes
-  only the records of the newest segment. It verifies as many bytes of the others as its budget
-  allows, the newest first. An index may be missing or damaged; the records decide.
+  the segments must match. `marks` is written before files are removed. So the next start completes
+  an interrupted removal, and detects files that are missing for other reasons.
+- Every full segment has an index beside it (`index`). A start reads the indexes and decodes only
+  the records of the newest segment. The start verifies as many bytes of the other segments as its
+  budget allows, the newest first. An index may be missing or damaged; the records decide.
 - After a failed call the content of the disk is unknown, so every later write fails too.
 Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); formats in
 `format` and `two_slots`.
@@ -84,11 +84,13 @@ SEGMENT_BYTES: Final = 16 * 1024 * 1024
 """16 MiB: filling a segment with zeros takes tens of milliseconds, and a purge frees space in steps
 of this size."""
 VERIFIED_BYTES: Final = 256 * 1024 * 1024
-"""The number of bytes in full segments that a start verifies. It takes less than half a second, and
-covers a log that is purged regularly."""
+"""The number of bytes in full segments that a start verifies. Verifying them takes less than half a
+second, and covers a log that is purged regularly.
+"""
 _SPARE_WHEN_FILLED: Final = 4
-"""The next segment is prepared when a quarter of the active one is used: early enough, but never
-for a log that stays small."""
+"""The next segment is prepared when a quarter of the active segment is used. That is early enough,
+and a log that stays small never prepares a segment.
+"""
 
 _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
@@ -115,7 +117,9 @@ def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[
 
 
 class SegmentLog:
-    """A `LogStorage` in a directory: `hard_state` in it, segments and marks in `log/` below it."""
+    """A `LogStorage` in a directory. The directory holds `hard_state`, and its subdirectory `log/`
+    holds the segments and the marks.
+    """
 
     def __init__(
         self,
@@ -127,17 +131,17 @@ class SegmentLog:
         verified_bytes: int = VERIFIED_BYTES,
         before_first_segment: Callable[[], None] = lambda: None,
     ) -> None:
-        """Open the log, verify the newest segment and as many earlier ones as the budget allows,
-        and complete what a crash interrupted.
+        """Open the log, verify the newest segment and as many earlier segments as the budget
+        allows, and complete what a crash interrupted.
 
         Older segments are verified when they are read, and by `verify`.
 
         Args:
-            prepare_ahead: prepare the next segment, verify old ones and remove purged ones in
-                threads; False: everything runs in the caller's thread.
-            verified_bytes: how many bytes of the full segments are verified now, the newest first.
-            before_first_segment: called before the first segment is created, and when a snapshot
-                takes the place of the log; from then on a missing log is a loss.
+            prepare_ahead: Whether threads prepare the next segment, verify old segments and remove
+                purged segments. With False, everything runs in the caller's thread.
+            verified_bytes: How many bytes of the full segments are verified now, the newest first.
+            before_first_segment: Called before the first segment is created, and when a snapshot
+                takes the place of the log. From then on a missing log is a loss.
 
         Raises:
             Damaged: An acknowledged entry may be missing or altered.
@@ -167,8 +171,8 @@ class SegmentLog:
         except OSError as error:
             raise storage_failed(error, "opening the log", self.directory) from error
         if self._prepare_ahead and not self._segments:
-            # after a wipe: before entries arrive, and gradually, so that syncs of other nodes are
-            # not delayed
+            # After a wipe, prepare the first segment before entries arrive. The work is gradual, so
+            # that the syncs of other nodes are not delayed.
             self._spare.prepare()
 
     # --- reading ----------------------------------------------------------------------------------
@@ -225,10 +229,10 @@ class SegmentLog:
         self._prepare_spare()
 
     def lend_tail(self) -> Tail | None:
-        """Return the end of the log, right after `sync`; None: the next append is no plain one. The
-        next call must be `append_lent`.
+        """Lend out the end of the log, right after `sync`. Return None if the next append cannot be
+        a plain append. The next call must be `append_lent`.
         """
-        is_real = type(self._files) is Files  # the tail would bypass any other disk
+        is_real = type(self._files) is Files  # the tail would bypass a simulated disk
         continues_run = self._outline.runs and self._segments[-1].count
         if is_real and continues_run and not self._hard_state.generations.retired:
             self._lent = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
@@ -237,7 +241,7 @@ class SegmentLog:
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
         """Call `serve`, which writes, syncs and seals every append of the lent tail, and then take
-        the tail back. `serve` returns the step that failed, if one did, and its errno.
+        the tail back. If a step fails, `serve` returns that step and its errno.
         """
         if (failure := serve()) is not None:
             step, number = failure
@@ -329,8 +333,8 @@ class SegmentLog:
     # --- helpers for writing ----------------------------------------------------------------------
 
     def _prepare_spare(self) -> int:
-        """Prepare the next segment if it is time. Return how far the active one may be filled
-        without another call.
+        """Prepare the next segment if that is due. Return how far the active segment may be filled
+        before this method must be called again.
         """
         active = self._segments[-1]
         if active.end * _SPARE_WHEN_FILLED <= active.size:
@@ -380,15 +384,16 @@ class SegmentLog:
         return count
 
     def _segment_with_room(self, record_bytes: int) -> Segment:
-        """Return the active segment if the record fits, otherwise begin a new one, which accepts
-        any single record.
+        """Return the active segment if the record fits. Otherwise begin a new segment, which
+        accepts a single record of any size.
         """
         active = self._segments[-1] if self._segments else None
         if active is not None:
             if active.count == 0 or active.end + active.seals.size + record_bytes <= active.size:
                 return active
             self._sync_segment()
-            # includes the last seal: if that were incomplete, a later start would report corruption
+            # This sync includes the last seal. If that seal were incomplete, a later start would
+            # report corruption.
             self._files.fdatasync(_open_file(active))
         if self._marks.newest == 0:
             self._before_first_segment()
@@ -408,14 +413,14 @@ class SegmentLog:
         return segment
 
     def _seal(self, segment: Segment, following: SegmentHeader) -> None:
-        """Let the index of a full segment be written, for later starts."""
+        """Begin to write the index of a full segment, for later starts."""
         descriptor, offsets = _open_file(segment), segment.offsets
         assert offsets is not None, "the active segment's table is in memory"
         segment.descriptor = None
         self._index_writer.begin(segment, segment.seal(following), descriptor, offsets)
 
     def _reactivate(self, segment: Segment) -> None:
-        """Reopen a full segment for writing; the later ones are about to be removed."""
+        """Reopen a full segment for writing. The later segments are about to be removed."""
         index = self._reader.reactivate(segment)
         segment.outline.add_scanned(index.runs, index.memberships, index.last.index)
         segment.descriptor = self._files.open(segment.path)
@@ -431,8 +436,8 @@ class SegmentLog:
             removed = self._segments[:]
             self._segments.clear()
         self._last = upto
-        # Segments whose indexes may be written again are deleted; the others may be reused, as
-        # after a purge.
+        # Segments with log indexes that may be written again are deleted. The other segments may be
+        # reused, as after a purge.
         self._remove([segment for segment in removed if segment.last_index > upto.index])
         self._remove_purged([segment for segment in removed if segment.last_index <= upto.index])
         self._outline = Outline(upto.index)
@@ -467,7 +472,7 @@ class SegmentLog:
             self._files.fsync_dir(self.directory)
 
     def _remove_purged(self, segments: list[Segment]) -> None:
-        """Keep some files for later segments, and let the others be removed, newest first."""
+        """Keep some of the files for later segments, and remove the other files, newest first."""
         unwanted: list[Path] = []
         for segment in reversed(segments):
             if self._spare.keep(segment.path, max(segment.size, segment.end)):
@@ -539,7 +544,9 @@ class SegmentLog:
             undo.pop_all()
 
     def _remove_leftovers(self, found: dict[LogIndex, Path], kept: list[Path]) -> None:
-        """Remove the segments whose removal a crash interrupted, and the indexes that no full segment has."""
+        """Remove the segments whose removal a crash interrupted, and the index files that belong to
+        no full segment.
+        """
         for path in sorted({*found.values()} - {*kept}, reverse=True):
             self._files.unlink(path)
         sealed = {index_path(path).name for path in kept[:-1]}
@@ -556,7 +563,7 @@ class SegmentLog:
         heads = [read_segment_header(path, self._files) for path in paths]
         for path, (header, _) in zip(paths, heads, strict=True):
             check_owner(header, path, marks)
-        self._remove_leftovers(found, paths)  # not earlier: the marks of another log would name other leftovers
+        self._remove_leftovers(found, paths)  # not earlier, because the marks of another log would name other leftovers
         self._last = marks.purged
         left = [self._verified_bytes - size for size in accumulate(size for _, size in reversed(heads[:-1]))][::-1]
         for path, head, (following, _), bytes_left in zip(paths, heads, heads[1:], left, strict=False):
@@ -636,8 +643,9 @@ class SegmentLog:
         segment.durable = segment.end
         self._write_seal(segment)
         if self._marks.truncate_after is not None or (scan.problem is not None and segment.seals.covers_batches):
-            # The seal no longer covers the remaining part of a batch, and an entry that was visible
-            # once must exist at the next start.
+            # The seal no longer covers the remaining part of the batch. But an entry that was
+            # visible once must still exist at the next start, so the marks record that the entry is
+            # durable.
             self._mark(truncate_after=None, durable=segment.last_index)
 
 

@@ -7,8 +7,9 @@ files:
 - A segment that was purged or dropped by a reset is kept and reused as it is, so nothing is written
   twice. It still contains older entries, which is why such a segment has a version of its own (see
   `format`).
-- Without one, as in a log that only grows, a thread fills a new file with zeros in pieces. All at
-  once this would delay the writer's syncs, and others on the disk, by tens of milliseconds.
+- If there is no such segment, as in a log that only grows, a thread fills a new file with zeros in
+  pieces. Filling the file in one step would delay the writer's syncs, and other syncs on the disk,
+  by tens of milliseconds.
 Source: etcd `server/storage/wal/file_pipeline.go`; PostgreSQL and RocksDB recycle their write-ahead
 logs.
 """
@@ -34,8 +35,8 @@ PIECE_BYTES: Final = 1024 * 1024
 
 
 class SpareSegment:
-    """Purged segments or one zero-filled file, which a separate thread prepares. Used only by the
-    log's writer.
+    """Holds the files for the next segments: purged segments, or one zero-filled file that a
+    separate thread prepares. Only the log's writer uses this class.
     """
 
     def __init__(self, directory: Path, size: int, files: Files) -> None:
@@ -45,7 +46,7 @@ class SpareSegment:
         self._building = directory / _BUILDING_NAME
         self._thread: threading.Thread | None = None
         self._hurry = threading.Event()
-        """Set while the writer waits for the file; there are no pauses then."""
+        """Set while the writer waits for the file. The thread then works without pauses."""
         self._old = [directory / name for name in files.names(directory) if name.endswith(OLD_SUFFIX)]
         if files.exists(self._building):
             files.unlink(self._building)
@@ -56,11 +57,11 @@ class SpareSegment:
         return bool(self._old)
 
     def keep(self, segment: Path, size: int) -> bool:
-        """Keep a segment that was durably removed from the log under another name. Return whether
-        it was kept. The caller syncs the directory.
+        """Rename a segment that was durably removed from the log, to keep its file for reuse.
+        Return whether the file was kept. The caller syncs the directory.
 
-        A segment is not kept if it was enlarged for a large record, if there are `OLD_MAX` already,
-        or if its name is taken.
+        A segment is not kept if it was enlarged for a large record, if `OLD_MAX` segments are
+        already kept, or if its name is taken.
         """
         old = segment.with_suffix(OLD_SUFFIX)
         if len(self._old) >= OLD_MAX or old in self._old or not self._size <= size <= self._size + BATCH_SEAL_BYTES:
@@ -70,15 +71,15 @@ class SpareSegment:
         return True
 
     def prepare(self) -> None:
-        """Begin to prepare a file, unless there is one or it is being prepared."""
+        """Begin to prepare a file, unless a file is ready or is being prepared."""
         if not self._old and self._thread is None and not self._files.exists(self._path):
             self._hurry.clear()
             self._thread = threading.Thread(target=self._make_quietly, name="raft-log-spare", daemon=True)
             self._thread.start()
 
     def take(self, target: Path, header: bytes) -> int:
-        """Rename the prepared file to `target`, write `header` at its beginning, and return it
-        open; durable on return.
+        """Rename the prepared file to `target`, write `header` at its beginning, and return the
+        open file. The file is durable when this method returns.
         """
         source = self._old.pop(0) if self._old else self._zeros()
         descriptor = self._files.open(source)

@@ -16,12 +16,12 @@ from raft_engine.types.ids import LogIndex
 
 
 class Segment:
-    """One segment. The last one of a log is active, all others are full.
+    """One segment. The last segment of a log is active, and all other segments are full.
 
-    `end` is the position of the next batch; bytes before `durable` are synced. `descriptor`,
-    `outline`: only of the active segment; a reader opens the file itself. `offsets`: where each
-    record begins; None: not in memory. `is_verified`: this process has read or written each of its
-    records.
+    `end` is the position of the next batch, and the bytes before `durable` are synced. Only the
+    active segment has `descriptor` and `outline`; a reader opens the file itself. `offsets` says
+    where each record begins, and is None if that table is not in memory. `is_verified` says whether
+    this process has read or written every record of the segment.
     """
 
     __slots__ = (
@@ -93,15 +93,15 @@ class Segment:
             self.count = count
 
     def end_of(self, position: int) -> int:
-        """Return where the record at `position` ends, or the next one begins (a seal may lie
-        between).
+        """Return where the record at `position` ends, or where the next record begins. A seal may
+        lie between the two records.
         """
         assert self.offsets is not None, "the table is needed"
         return self.offsets[position + 1] if position + 1 < self.count else self.end
 
     def seal(self, following: SegmentHeader) -> SegmentIndex:
-        """Mark the segment as full, as `following` has begun. Return its index without the checksum
-        of its content.
+        """Mark the segment as full, because the segment `following` has begun. Return the full
+        segment's index, without the checksum of its content.
         """
         assert self.offsets is not None, "the active segment's table is in memory"
         outline = self.outline

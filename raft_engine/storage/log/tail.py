@@ -1,9 +1,9 @@
-"""The end of the active segment, which the log lends out so that plain appends need none of its
+"""The end of the active segment. The log lends this tail out, so that plain appends skip the log's
 other work.
 
-An append is plain if its entries continue the term of the last one, change no membership, and fit
-before `limit`. It writes the same bytes as `SegmentLog.append`, `sync_unsealed` and `seal`. One
-append is in progress at a time, so everything before it is durable.
+An append is plain if its entries continue the term of the last entry, change no membership, and fit
+before `limit`. A plain append writes the same bytes as `SegmentLog.append`, `sync_unsealed` and
+`seal`. One append is in progress at a time, so everything before that append is durable.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 
 
 class Tail:
-    """Used by one thread at a time. `lock` is that of the log's readers."""
+    """The lent end of a log, used by one thread at a time. `lock` is the lock of the log's readers."""
 
     def __init__(self, segment: Segment, last: LogId, limit: int, lock: Lock) -> None:
         assert segment.descriptor is not None, "only the active segment is written to"
@@ -44,7 +44,7 @@ class Tail:
         return LogId(self._term, self._node_id, LogIndex(self._last_index))
 
     def begin(self, entries: list[Entry], appender: Appender, *, quiet: bool) -> bool:
-        """Pass the entries to `appender` if they are a plain append; return whether they are."""
+        """Pass the entries to `appender` if they form a plain append, and return whether they did."""
         assert not self._offsets, "the append before is not durable yet"
         seals, start = self._segment.seals, self._end
         end, index = start + seals.size, self._last_index
@@ -66,7 +66,7 @@ class Tail:
 
     def note_durable(self) -> None:
         """Show readers the entries of the last append, which is durable."""
-        self._lock.acquire()  # compiled, `with` takes several times as long
+        self._lock.acquire()  # in compiled code, `with` takes several times as long
         try:
             self._segment.add(self._offsets, self._end)
         finally:

@@ -1,9 +1,9 @@
 """Verifies that a full segment has not changed since it was filled, and that its index matches the
 records.
 
-A start decodes no old records. It compares the bytes of as many segments as its budget allows with
-the checksums in their indexes. The others are verified while the node runs, and when a reader finds
-damage.
+A start decodes no old records. The start compares the bytes of as many segments as its budget
+allows with the checksums in their indexes. The other segments are verified while the node runs, and
+when a reader finds damage.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class Verification:
     """Verifies once, in a thread, what the start has not read.
 
     Args:
-        verify: Does the work; calls its argument before each segment and continues if it returns
-            true.
+        verify: The function that does the work. It calls its argument before each segment, and
+            continues if that call returns true.
 
     Raises:
         RaftError: The engine has stopped, or refused the request.
@@ -42,8 +42,8 @@ class Verification:
         self._pacer = Pacer(self._stopping)
 
     def begin(self, on_failure: Callable[[RaftError], None]) -> None:
-        """Begin, unless it has begun already. `on_failure` is called in the thread if something is
-        damaged.
+        """Begin the verification, unless it has already begun. `on_failure` is called in the thread
+        if something is damaged.
         """
         self._on_failure = on_failure
         if self._thread is None:
@@ -94,10 +94,10 @@ def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
 
 
 def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
-    """Check each record of a segment, and that the index matches them.
+    """Check each record of a segment, and check that the index matches the records.
 
     Raises:
-        Damaged: As `verify_segment`; a wrong index is removed.
+        Damaged: A record or the index is altered. A wrong index is removed.
         OSError: A system call failed.
     """
     data = files.read_whole(segment)
