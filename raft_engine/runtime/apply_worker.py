@@ -1,5 +1,5 @@
-"""Calls the state machine: applies entries, builds snapshots and installs received ones, in the
-order of the commands.
+"""Calls the state machine: applies entries, builds snapshots and installs received snapshots, in
+the order of the commands.
 
 The event loop also sends heartbeats, votes and acknowledgements, so no step here may occupy it for
 long.
@@ -9,12 +9,13 @@ long.
 - Entries that are no longer in memory are first read by a thread.
 
 A thread saves a point, or writes a snapshot from a view of the state, while more entries are
-applied. A received snapshot is also restored by a thread; no entries are applied meanwhile. Both are
-abandoned when the engine ends, as the next start does not need them. A point has no data, so other
-threads take views of the present state between two batches of entries.
-An exception of the state machine ends the engine: its state may differ from that of other nodes.
-Only one during a snapshot does not; that is an alarm until a later snapshot succeeds. Nor does
-`Damaged`, if the `DamageListener` agrees: no more entries are applied then, and the node goes on voting.
+applied. A received snapshot is also restored by a thread; no entries are applied meanwhile. Both
+kinds of work are abandoned when the engine ends, because the next start does not need them. A point
+has no data, so other threads take views of the present state between two batches of entries. An
+exception of the state machine ends the engine, because the state may then differ from the state of
+other nodes. There are two exceptions. An error during a snapshot only raises an alarm, until a
+later snapshot succeeds. After `Damaged`, if the `DamageListener` agrees, no more entries are
+applied but the node continues to vote.
 Source: openraft `core/sm/`; dissertation 5.1.
 """
 
@@ -66,7 +67,9 @@ machine, or 24 ms of the shortest bulk operations. Smaller steps would split the
 and so the next batch."""
 READ_BYTES = 8 * 1024 * 1024
 LONG_S = 0.05
-"""The default heartbeat interval."""
+"""A step of the state machine that occupies the event loop for this long causes a warning. The
+value is the default heartbeat interval.
+"""
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 
 logger = logging.getLogger(__name__)
@@ -115,7 +118,7 @@ class ApplyWorker:
         self._membership = membership
         """The configuration at `applied`, which a snapshot includes."""
         self._gate = threading.Lock()
-        """Held while the state machine and these two change, and while a view is taken."""
+        """Held while the state machine, `_applied` and `_membership` change, and while a view is taken."""
         self._queue: deque[StateMachineCommand] = deque()
         self._found: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
@@ -125,7 +128,7 @@ class ApplyWorker:
         self.restoring: RestoringMetrics | None = None
         """The progress of the snapshot that is being restored."""
         self.snapshot_failure = ""
-        """Why the latest snapshot could not be built, if so."""
+        """Why the latest snapshot could not be built, if its build failed."""
         self.damage_listener: DamageListener | None = None
         self._is_halted = False
 
@@ -135,7 +138,7 @@ class ApplyWorker:
             self._work()
 
     def _work(self) -> None:
-        """Execute queued commands until one has to wait."""
+        """Execute queued commands until a command has to wait."""
         while self._queue and not self._busy:
             command = self._queue[0]
             match command:
@@ -152,7 +155,8 @@ class ApplyWorker:
                     self._store_chunk(command)
                 case InstallSnapshot():
                     if self._building:
-                        # otherwise an older snapshot that is finished later would replace this one
+                        # Wait for the build. Otherwise the older snapshot, finished later, would
+                        # replace the received snapshot.
                         return
                     self._install(command.meta)
 
@@ -190,7 +194,8 @@ class ApplyWorker:
         after = self._applied.index
         assert after >= command.after, f"a gap: applied up to {after}, the next entries begin after {command.after}"
         if after >= command.upto.index:
-            # issued before a snapshot was installed that covers these entries
+            # This command was issued before the installation of a snapshot that covers these
+            # entries.
             self._queue.popleft()
             return
         upto = min(command.upto.index, after + PIECE_ENTRIES)

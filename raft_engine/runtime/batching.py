@@ -1,11 +1,11 @@
 """Decides when waiting writes become a batch.
 
 A batch costs the leader and each follower a message, a sync and thread switches, however many
-writes are in it. So while writes are in progress, new ones are collected until there are as many:
-two batches then alternate, one being synced while the other fills. Without writes in progress
-nothing is delayed, and the delay never exceeds `GATHERING_MAX_S`, so that a distant follower or a
-slow disk does not hold up other writes. The configured linger (`api_batch_linger_ms`) applies in
-any case.
+writes are in it. So while writes are in progress, new writes are collected until they are as many
+as the writes in progress. Two batches then alternate: one batch is synced while the other batch
+fills. Without writes in progress nothing is delayed, and the delay never exceeds `GATHERING_MAX_S`,
+so that a distant follower or a slow disk does not hold up other writes. The configured linger
+(`api_batch_linger_ms`) applies in any case.
 Source: group commit as in Gray and Reuter 1992, 9.4.
 """
 
@@ -15,13 +15,14 @@ import asyncio
 from collections.abc import Callable
 
 GATHERING_MAX_S = 0.001
-"""About the duration of one batch with a good disk. With 16 connections this allows a seventh more
-writes than no delay."""
+"""The longest time for which writes are collected. It is about the duration of one batch with a
+good disk. With 16 connections, this delay allows a seventh more writes than no delay.
+"""
 
 
 class Batching:
-    """Consulted before each batch. Used on the event loop; `wake` is called when a delay is
-    over.
+    """Decides before each batch whether to begin it. Used on the event loop. `wake` is called when
+    a delay is over.
     """
 
     def __init__(self, linger_s: float, batch_max: int, wake: Callable[[], None]) -> None:
@@ -32,11 +33,11 @@ class Batching:
         self._is_due = False
 
     def may_begin(self, waiting: int, under_way: int) -> bool:
-        """Return whether `waiting` writes (at least one) must be taken now. If not, `wake` is
-        called when they must.
+        """Return whether the `waiting` writes (at least one) must be taken now. If not, `wake` is
+        called when they are due.
 
         Args:
-            under_way: writes taken before that are not answered yet.
+            under_way: The number of writes that were taken earlier and are not answered yet.
         """
         if self._is_due or waiting >= self._batch_max or (not self._linger_s and waiting >= under_way):
             return True

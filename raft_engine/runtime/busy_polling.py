@@ -2,11 +2,11 @@
 
 A single write is a chain of a dozen short waits: for the next request, for a follower, for the
 disk. A process that sleeps has to be woken each time, which takes tens of microseconds on an idle
-CPU, and more in a virtual machine. So for a moment after each step the event loop runs
-without sleeping. In every round without an event it yields the CPU to other processes. With
-many writes in a batch there is nothing to gain, so the leader's loop sleeps then. It also sleeps if
-another process computes continuously on the CPU, as yielding would then take milliseconds.
-The kernel does the same for network cards (`busy_poll`) and for guests (`haltpoll`).
+CPU, and more in a virtual machine. So for a moment after each step the event loop runs without
+sleeping. In every round without an event, the loop yields the CPU to other processes. With many
+writes in a batch there is nothing to gain, so the leader's loop sleeps then. The loop also sleeps
+if another process computes continuously on the CPU, as yielding would then take milliseconds. The
+kernel does the same for network cards (`busy_poll`) and for guests (`haltpoll`).
 """
 
 from __future__ import annotations
@@ -23,18 +23,20 @@ ACTIVE_MS: Final[Millis] = 2.0
 heartbeat."""
 
 KEPT_MS: Final[Millis] = 1.0
-"""A yield that takes longer was used by a busy process. Other nodes, clients and threads take a
-tenth of it, endless loops 3 ms."""
+"""If yielding the CPU takes longer than this, a busy process has used the CPU. Other nodes, clients
+and threads keep the CPU for a tenth of this time, and endless loops keep it for 3 ms.
+"""
 PAUSE_MS: Final[Millis] = 1000.0
 """The pause before polling is tried again."""
 
 
 class BusyPolling:
-    """Keeps an event loop from sleeping for `poll_us` after each `step`, while entries are
-    appended. 0: never.
+    """Keeps an event loop from sleeping for `poll_us` after each `step`, while entries are being
+    appended. With 0, the loop never polls.
 
     Args:
-        call_soon: Of the event loop, which polls its sockets without sleeping before it calls.
+        call_soon: The event loop's `call_soon`. The loop polls its sockets without sleeping before
+            it runs the callback.
         clock: The clock of `step`.
         has_work: Returns whether an event waits to be handled in this round. The CPU is not
             yielded then: that event would wait for every other process.
@@ -62,9 +64,9 @@ class BusyPolling:
         """Record that an event was handled at `now`.
 
         Args:
-            appended: entries appended to the log since the start.
-            writers: unanswered client writes of this node. With several of them the loop is busy
-                without polling.
+            appended: The number of entries appended to the log since the start.
+            writers: The number of unanswered client writes of this node. With several such writes,
+                the loop is busy without polling.
         """
         if appended != self._appended:
             self._appended = appended

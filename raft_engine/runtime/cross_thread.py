@@ -37,7 +37,7 @@ class Home:
 
     @property
     def is_here(self) -> bool:
-        """Whether the current thread is that of the engine."""
+        """Whether the current thread is the engine's thread."""
         return get_ident() == self.thread
 
     @property
@@ -53,7 +53,11 @@ class Home:
         return asyncio.get_running_loop() is self.loop
 
     def check(self, instead: str) -> None:
-        """Raise RuntimeError if this is another thread."""
+        """Check that the caller runs in the engine's thread.
+
+        Raises:
+            RuntimeError: The caller runs in another thread.
+        """
         if get_ident() != self.thread:
             raise RuntimeError(f"the engine runs on the event loop of another thread; from here, use {instead}")
 
@@ -61,7 +65,7 @@ class Home:
         """Return the result of `work`, which runs on the engine's event loop.
 
         Raises:
-            Stopped: That loop no longer runs.
+            Stopped: The engine's loop no longer runs.
         """
         check_process(self.process)
         if not self.loop.is_running():
@@ -69,11 +73,11 @@ class Home:
         return await awaited_result_of(submit(work, self.loop), lambda: not self.loop.is_running())
 
     def ask(self, look: Callable[[], T]) -> T:
-        """Return the result of `look`, which runs on the engine's event loop. Call it from another
-        thread; it blocks for one turn of that loop.
+        """Return the result of `look`, which runs on the engine's event loop. Call this method from
+        another thread. The call blocks for one turn of the engine's loop.
 
         Raises:
-            Stopped: That loop no longer runs.
+            Stopped: The engine's loop no longer runs.
         """
         check_process(self.process)
         if not self.loop.is_running():
@@ -93,7 +97,11 @@ class Home:
 
 
 def check_process(process: int) -> None:
-    """Raise RuntimeError if this is a child of `process`, in which no event loop of it runs."""
+    """Check that the caller runs in `process`.
+
+    Raises:
+        RuntimeError: The caller is a forked child, in which the parent's event loops do not run.
+    """
     if os.getpid() != process:
         raise RuntimeError(_FORKED)
 
@@ -117,7 +125,7 @@ def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEve
 
 
 async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
-    """As `result_of`, without blocking. Cancelling the caller cancels the work."""
+    """Like `result_of`, but without blocking. Cancelling the caller cancels the work."""
     loop, done = asyncio.get_running_loop(), asyncio.Event()
     timer: asyncio.TimerHandle
 
@@ -152,11 +160,11 @@ def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Wait for work that was passed to an event loop. A loop that ends drops such work silently.
 
     Raises:
-        Stopped: The loop has ended without doing it.
+        Stopped: The loop has ended without doing the work.
     """
     while not future.done():
         try:
-            future.exception(_CHECK_EVERY_S)  # unlike `result`, it raises no TimeoutError of the work
+            future.exception(_CHECK_EVERY_S)  # unlike `result`, `exception` does not raise a TimeoutError of the work itself
         except TimeoutError:
             if has_ended():
                 future.cancel()

@@ -1,8 +1,8 @@
 """Time limits of many waits, with few timers.
 
-Answers come nearly in the order of the requests. So all waits with the same limit share one timer,
-that of the oldest, where `asyncio.timeout` makes one for each: that costs more than the rest of a
-write in its caller's loop.
+Answers come nearly in the order of the requests. So all waits with the same limit share the timer
+of the oldest wait. `asyncio.timeout` would create a timer for each wait, which costs more than the
+rest of a write does on the caller's loop.
 """
 
 from __future__ import annotations
@@ -14,17 +14,18 @@ from typing import Any
 class Deadlines:
     """The time limits of one event loop. Used on that loop only.
 
-    A wait is `begin`, `await`, `end`: a coroutine around them would cost as much again.
+    To wait, call `begin`, await the future, and call `end`. A coroutine around these steps would
+    double the cost.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._waiting: dict[float, dict[asyncio.Future[Any], float]] = {}
-        """By time limit: what is waited for with its deadline, the earliest first."""
+        """For each time limit, the awaited futures with their deadlines, the earliest first."""
         self._timers: dict[float, asyncio.TimerHandle] = {}
 
     def begin(self, answer: asyncio.Future[Any], timeout_s: float | None) -> None:
-        """Let `answer` fail with TimeoutError after `timeout_s`; None: never."""
+        """Let `answer` fail with TimeoutError after `timeout_s`. None means no time limit."""
         if timeout_s is None:
             return
         waiting = self._waiting.get(timeout_s)
@@ -34,7 +35,7 @@ class Deadlines:
         waiting[answer] = self._loop.time() + timeout_s
 
     def end(self, answer: asyncio.Future[Any], timeout_s: float | None) -> None:
-        """Forget a wait, however it has ended, and the timer if it was the last."""
+        """Forget a wait, however it has ended. If it was the last wait, cancel the timer too."""
         if timeout_s is None:
             return
         waiting = self._waiting.get(timeout_s)

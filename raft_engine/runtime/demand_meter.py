@@ -1,6 +1,6 @@
-"""Measures whether an engine serves clients and how late it is, for `common.pacer`.
+"""Measures whether an engine is serving clients and how much it is delayed, for `common.pacer`.
 
-It reads counters once per tick, so writes and reads pay nothing for it.
+The meter reads counters once per tick, so it adds no cost to writes and reads.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Writes the log of the compiled build: for a plain append, its thread runs no Python.
 
-A thread that does needs the interpreter's lock four times for a batch, and each time it or the
+A thread that runs Python needs the GIL four times for each batch, and each time that thread or the
 event loop may be put to sleep. Here the loop encodes the batch (`storage/log/tail.py`), and the
-thread only makes system calls (`storage/_appender.c`). It returns to Python for all other commands.
+thread only makes system calls (`storage/_appender.c`). The thread returns to Python for all other
+commands.
 
 One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
 otherwise the thread. After a failure nothing is written or reported any more.
@@ -51,8 +52,9 @@ class DirectLogWorker:
         self._in_progress: IoId | None = None
         self._is_detached = False
         self.may_be_quiet = False
-        """Set while the next append is of no use before a message arrives. It then does not wake
-        the loop, which must call `poll` in its next pass."""
+        """Set while the completion of the next append is of no use until a message arrives. Such a
+        quiet append does not wake the loop, so the loop must call `poll` in its next pass.
+        """
         self._is_quiet = False
         self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
@@ -146,7 +148,9 @@ class DirectLogWorker:
 
 
 def _only_entries(batch: list[LogCommand]) -> list[Entry]:
-    """Return the entries that the commands append; none if there is a command of another kind."""
+    """Return the entries that the commands append. The result is empty if the batch has a command
+    of another kind.
+    """
     entries: list[Entry] = []
     for command in batch:
         if type(command) is not AppendEntries:

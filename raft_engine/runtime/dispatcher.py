@@ -101,7 +101,7 @@ class Dispatcher:
         clock: Callable[[], Millis] = now_ms,
     ) -> None:
         self.record: Callable[[str, dict[str, object]], None] | None = None
-        """Takes the events for the history of the cluster."""
+        """The function that records events for the history of the cluster."""
         self._clock = clock
         self._counters = counters or Counters()
         self._config = config
@@ -117,7 +117,7 @@ class Dispatcher:
         self._committed = LogIndex(0)
         """The end of the last `Apply`; the commit index is at least this."""
         self._term = 0
-        """That of the last saved vote."""
+        """The term of the last saved vote."""
         self._to_log: list[LogCommand] = []
         self._notices: dict[PeerId, AppendRequest] = {}
         """Delayed messages: see `send_notices`."""
@@ -195,8 +195,8 @@ class Dispatcher:
             self.record(report.event, report.facts)
 
     def flush(self) -> None:
-        """Start the dispatched work. The network comes first, so that messages travel while the own
-        disk writes.
+        """Start the dispatched work. The network comes first, so that messages travel while this
+        node's disk writes.
         """
         self._transport.flush()
         if self._to_log:
@@ -244,7 +244,9 @@ class Dispatcher:
         self._counters.messages[type(message)] += 1
 
     def announce_commit(self) -> None:
-        """Send every target what was held back, so that it can apply all committed entries now."""
+        """Send every target the messages that were held back, so that the target can apply all
+        committed entries now.
+        """
         for target in {**self._senders, **self._notices}:
             self._announce_commit(target)
 
@@ -259,18 +261,18 @@ class Dispatcher:
             sender.release()
 
     def _restart_senders(self) -> None:
-        """Discard the ranges of an earlier leadership: other entries are about to get their
-        indexes.
+        """Discard the ranges of an earlier leadership, because other entries are about to take the
+        indexes in those ranges.
         """
         for sender in self._senders.values():
             sender.restart()
 
     def send_notices(self) -> None:
-        """Send the delayed messages that no later message has replaced, with every tick.
+        """Send the delayed messages that no later message has replaced. This method runs on every tick.
 
         Such a message reports the commit index to an idle target and needs no answer. Under load
-        the next entries report it half a millisecond later. Separate messages after each single
-        write cost all nodes together a twentieth of their CPU time.
+        the next entries report the commit index half a millisecond later. Separate messages after
+        each single write cost all nodes together a twentieth of their CPU time.
         """
         for target in [*self._notices]:
             self._send_notice(target)

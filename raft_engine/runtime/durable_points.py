@@ -32,7 +32,8 @@ class Points:
     """The points of a state machine and a snapshot store. Its methods block.
 
     Attributes:
-        are_kept: Whether both support points. Otherwise every snapshot is a full one.
+        are_kept: Whether both the state machine and the store support points. Otherwise every
+            snapshot is a full snapshot.
         file_format: The format of the files that the state machine takes from a leader, or "".
     """
 
@@ -61,23 +62,25 @@ class Points:
         return self._snapshots.save_point(applied, membership, max(0, int(size_bytes)))
 
     def receive(self, chunk: SnapshotChunk, progress: Callable[[float], None]) -> tuple[int, bool]:
-        """Store a part of a snapshot of either kind, and return as `SnapshotStorage.receive`.
-        `progress` follows the check of a complete file.
+        """Store a part of a full snapshot or of a point's file. The result is the same as from
+        `SnapshotStorage.receive`. `progress` reports the progress of the check of a complete file.
         """
         meta, machine = chunk.meta, self._state_machine
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
         if not (chunk.data and self.file_format):
-            return 0, False  # the leader asks what this node takes, or must be told
+            return 0, False  # the leader is asking which file format this node accepts, or must be told that it accepts none
         assert isinstance(machine, SendsFile)
         assert isinstance(self._snapshots, SnapshotFiles)
         check_file = partial(machine.check_file, progress=progress)
         return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file)
 
     def complete(self, response: SnapshotChunkResponse) -> SnapshotChunkResponse:
-        """Add to the answer to a chunk what this node takes, and why it has rejected that snapshot. Does not block.
+        """Complete the response to a chunk with the file format that this node accepts, and with
+        the reason why the node has rejected that snapshot. This method does not block.
 
-        After a damaged file it takes only a full snapshot, whose rows the leader verifies as it reads them.
+        After a damaged file, the node accepts only a full snapshot, whose rows the leader verifies
+        as it reads them.
         """
         rejection = self._rejection
         if rejection is None:
@@ -107,10 +110,11 @@ class Points:
         return self._snapshots.rejection if isinstance(self._snapshots, SnapshotFiles) else None
 
     def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
-        """Replace the state by that of the newest snapshot. Only a full one has `chunks` to read.
+        """Replace the state with the state of the newest snapshot. Only a full snapshot has
+        `chunks` to read.
 
         Raises:
-            Damaged: It is a point, and no received file belongs to it.
+            Damaged: The snapshot is a point, and no received file belongs to it.
         """
         machine = self._state_machine
         if not meta.is_point:

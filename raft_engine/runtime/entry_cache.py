@@ -1,8 +1,8 @@
-"""The newest entries in memory: those not yet on disk, and those that followers and the state
-machine need next.
+"""The newest entries in memory: the entries that are not on disk yet, and the entries that
+followers and the state machine need next.
 
 Entries are readable as soon as their `AppendEntries` is passed to the log, before they are durable.
-Entries that are not durable are never dropped. Older ones are dropped when the size limit is
+Entries that are not durable are never dropped. Older entries are dropped when the size limit is
 exceeded, and are then read from the log.
 Source: etcd `log_unstable.go`; openraft has no cache and reads from the store.
 """
@@ -18,8 +18,10 @@ from raft_engine.types.ids import IoId
 from raft_engine.types.log_id import LogId
 
 BYTES_MAX = 8 * 1024 * 1024
-"""Half a second of the highest load, which covers the state machine and followers that keep up. 16
-MiB improved no measurement, and cost every node 7 MiB."""
+"""The size of the cache. It holds half a second of the highest load, which is enough for the state
+machine and for followers that keep up. A size of 16 MiB improved no measurement, and cost every
+node 7 MiB.
+"""
 ENTRY_OVERHEAD_BYTES = 200
 """The memory that an entry takes in addition to its record, for the objects around it (measured
 with sys.getsizeof)."""
@@ -39,20 +41,23 @@ class EntryCache:
         self._entries: list[Entry] = []
         self._first = last_index + 1
         self._sums = [0]
-        """The size of all records before the first cached entry, and after each cached one."""
+        """Running totals of the record sizes: the total before the first cached entry, and the
+        total after each cached entry.
+        """
         self._flushed = last_index
         self._unflushed: deque[tuple[IoId, int]] = deque()
         self.generation = 0
-        """Rises when entries are removed at the end. Entries that a thread read before may have
-        been replaced."""
+        """A counter that rises when entries are removed at the end. If it has risen, entries that a
+        thread read earlier may have been replaced.
+        """
 
     @property
     def last_index(self) -> int:
         return self._first + len(self._entries) - 1
 
     def upto_on_disk(self, upto: int) -> int:
-        """Return the end of a range that begins before the cached entries, as far as it must be
-        read from the log. The log may not have the cached ones yet.
+        """For a range that begins before the cached entries, return the end of the part that must
+        be read from the log. The log may not have the cached entries yet.
         """
         return min(upto, self._first - 1)
 
@@ -76,7 +81,7 @@ class EntryCache:
             self._flushed = self._unflushed.popleft()[1]
 
     def read(self, after: int, upto: int) -> list[Entry] | None:
-        """Return entries `after + 1` … `upto`; None: some are no longer cached."""
+        """Return the entries `after + 1` … `upto`, or None if some of them are no longer cached."""
         start = after + 1 - self._first
         if start < 0:
             return None
@@ -84,8 +89,9 @@ class EntryCache:
         return self._entries[start : upto + 1 - self._first]
 
     def read_piece(self, after: int, upto: int, bytes_max: int) -> tuple[list[Entry], int] | None:
-        """Return as many of the entries `after + 1` … `upto` as have `bytes_max` together, at least
-        one, and the size of their records; None: some are no longer cached.
+        """Return as many of the entries `after + 1` … `upto` as fit into `bytes_max` (at least
+        one), and the size of their records. Return None if some of the entries are no longer
+        cached.
         """
         start = after + 1 - self._first
         if start < 0:
@@ -134,7 +140,9 @@ class EntryCache:
         self._drop(max(self._first - 1, min(self._first - 1 + gone, self._flushed)))
 
     def _drop(self, upto: int) -> None:
-        """Drop the entries up to this one, which is cached or was the last one dropped."""
+        """Drop the entries up to `upto`. That entry must be cached, or be the last entry that was
+        dropped.
+        """
         gone = upto + 1 - self._first
         del self._entries[:gone], self._sums[:gone]
         self._first = upto + 1

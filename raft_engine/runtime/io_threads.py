@@ -1,8 +1,8 @@
 """Threads for slow work: reading old log entries, writing and reading snapshots.
 
-They go on when the main thread of a program has ended and others have not, which shuts down the
-threads of the standard library.
-See `concurrent.futures.thread`.
+The standard library shuts down its worker threads when a program's main thread ends, even if other
+threads still run. The threads of this module continue in that case. See
+`concurrent.futures.thread`.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 THREADS = 4
-"""One may build a snapshot and one may restore one, which always leaves another to read entries for
-a follower."""
+"""One thread may build a snapshot and a second thread may restore a snapshot. That always leaves a
+third thread to read entries for a follower.
+"""
 
 
 class Workers(ThreadPoolExecutor):
@@ -64,7 +65,7 @@ class Workers(ThreadPoolExecutor):
             self._idle.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """End the threads, after all work that was submitted unless it is cancelled."""
+        """End the threads after all submitted work is done, unless that work is cancelled."""
         with self._gate:
             if not self._is_over:
                 self._is_over = True
@@ -86,8 +87,8 @@ class Workers(ThreadPoolExecutor):
 
 
 class IoThreads:
-    """Runs work in threads and passes the results to the event loop. An exception in either ends
-    the engine.
+    """Runs work in threads and passes the results to the event loop. An exception in the work or in
+    its callback ends the engine.
     """
 
     def __init__(self, failed: Callable[[BaseException], None]) -> None:
@@ -132,7 +133,9 @@ class IoThreads:
 
 
 def off_the_loop(call: Callable[[], T]) -> T:
-    """Return the result of a call of the state machine, in a thread if it demands one. Blocks."""
+    """Return the result of a call of the state machine. If the call raises `NeedsThread`, repeat it
+    in a thread. This function blocks.
+    """
     try:
         return call()
     except NeedsThread:

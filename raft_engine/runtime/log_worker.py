@@ -1,8 +1,9 @@
 """Writes the log in one thread: all waiting commands at once, followed by one sync.
 
 While the disk syncs, the next batch is collected (group commit). A sync is reported before the log
-writes what only a later start reads, and a next batch that waits takes the place of that. After a
-failure nothing is written or reported any more, because the content of the disk is unknown then.
+writes its seal, which only a later start reads. If another batch is waiting, that batch is written
+instead of the seal. After a failure nothing is written or reported any more, because the content of
+the disk is unknown then.
 Source: dissertation 10.2.1; SimpleQueue was chosen over executors by measurement
 (docs/decisions/0026-what-limits-a-write.md).
 """
@@ -81,7 +82,7 @@ class LogWorker:
 
 
 def perform(log: LogStorage, batch: list[LogCommand]) -> None:
-    """Execute the commands without syncing. Consecutive appends become one."""
+    """Execute the commands without syncing. Consecutive appends are joined into one append."""
     appending: list[Entry] = []
     for command in batch:
         if type(command) is AppendEntries:

@@ -1,9 +1,9 @@
 """The event loop of one engine: passes events to the core in batches, and its commands to the
 dispatcher.
 
-Events are collected in a list. One pass over it (`_drain`) reads the clock once and creates no task
-or future. Writes that arrive between two passes become one event, and so do reads. Events caused by
-the commands of a pass, such as entries applied in place, are handled in the same pass.
+Events are collected in a list. One pass over the list (`_drain`) reads the clock once and creates
+no task or future. Writes that arrive between two passes become one event, and so do reads. Events
+caused by the commands of a pass, such as entries applied in place, are handled in the same pass.
 
 An error in the core, the state machine or the disk ends the engine permanently: all waiting callers
 get an answer, and nothing is acknowledged afterwards.
@@ -117,19 +117,23 @@ class EngineLoop:
     ) -> None:
         self._engine = engine
         self._core = engine if isinstance(engine, Engine) else None
-        """The same, unless a test has replaced it. Compiled code calls a known class directly."""
+        """The same engine, or None if a test has replaced it with another class. Compiled code
+        calls a known class directly.
+        """
         self.config = config
         self.home = Home()
         self._loop = self.home.loop
         self._ended = ended
         self._events: list[Event] = []
         self._reads: dict[tuple[bool, Millis], list[Ticket]] = {}
-        """By their parameters: (lease, wait)."""
+        """The waiting reads, by their parameters (lease, wait)."""
         self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
         self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._scheduled)
         self._scheduled = True  # prevents a pass before `start`
         self._receives_from_loop = bool(getattr(transport, "delivers_from_loop", False))
-        """Another transport may deliver a message from within a call of this engine."""
+        """Whether the transport delivers messages only from callbacks of the event loop. Another
+        transport may deliver a message from within a call of this engine.
+        """
         self._announces = False
         self._was_alone = False
         """The last batch had a single write."""
@@ -176,7 +180,7 @@ class EngineLoop:
         if type(log) is SegmentLog and has_appender():
             try:
                 return DirectLogWorker(log, self._flushed, self._failed_in_thread)
-            except OSError as error:  # it needs a file descriptor
+            except OSError as error:  # `DirectLogWorker` needs a file descriptor
                 logger.warning("the log is written more slowly until the engine is restarted: %s", error)
         return LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
 
@@ -199,7 +203,9 @@ class EngineLoop:
         self._dispatcher.record = record
 
     def set_damage(self, damage: Damage | None) -> None:
-        """Tell the core what is wrong with the state machine. It takes effect at once, so do not call this within a pass."""
+        """Tell the core what is wrong with the state machine. The call takes effect at once, so do
+        not make it within a pass.
+        """
         if damage != self.damage:
             self.damage = damage
             self._events.append(DamageChanged(damage))
@@ -214,8 +220,8 @@ class EngineLoop:
             self._loop.call_soon(self._drain)
 
     def _post_from_loop(self, event: Event) -> None:
-        """As `post`, from a callback of the event loop. With a single caller no other event would
-        share the pass, so it runs at once, which saves a turn of the loop.
+        """Like `post`, for a callback of the event loop. With a single caller, no other event would
+        share the pass. So the pass runs at once, which saves a turn of the loop.
         """
         if self._scheduled or len(self.tickets) > 1:
             self.post(event)
@@ -243,8 +249,9 @@ class EngineLoop:
         return ticket
 
     def write_from_loop(self, data: bytes, done: WriteDone) -> Ticket | None:
-        """As `write`, from a callback of the event loop, but `done` may be called before this
-        returns. None: nothing was done, because the engine has ended or the state machine is damaged.
+        """Like `write`, for a callback of the event loop, but `done` may be called before this
+        method returns. Return None, and do nothing, if the engine has ended or the state machine is
+        damaged.
 
         The write of a single caller has nothing to wait for, so it is appended at once. Its sync is
         handled together with the answer of a follower. That saves two turns of the loop.
@@ -259,8 +266,8 @@ class EngineLoop:
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
-        """Queue a read, together with all others that have the same parameters. `done` is called
-        once, after this returns.
+        """Queue a read, together with all other reads that have the same parameters. `done` is
+        called once, after this method returns.
         """
         ticket = self.tickets.open(done, self.config.api_channel_size)
         if ticket == NO_TICKET:
@@ -273,8 +280,8 @@ class EngineLoop:
         return ticket
 
     def write_on_conditions(self, data: bytes | None, expect: Expectation, committed: Done, done: WriteDone) -> None:
-        """Append `data` (None: a blank entry) after the writes submitted before, if the state
-        matches `expect`.
+        """Append `data` after the writes that were submitted earlier, if the state matches
+        `expect`. If `data` is None, append a blank entry.
 
         Both callbacks are called once, after this returns: `committed` with a `CommitOutcome` or a
         `Refusal`.
@@ -308,8 +315,8 @@ class EngineLoop:
         self._announces = True
 
     def withdraw(self, ticket: Ticket) -> bool:
-        """Drop a ticket whose wait is over. Return whether it belongs to a write that was not
-        appended: it never will be.
+        """Drop a ticket whose wait is over. Return whether the ticket belongs to a write that was
+        not appended. Such a write will never be appended.
         """
         self.tickets.drop(ticket)
         return self._writes.withdraw(ticket)
@@ -380,7 +387,7 @@ class EngineLoop:
         """Handle the waiting events. For `quiet`, see `DirectLogWorker.may_be_quiet`."""
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
-            self._scheduled = True  # its report belongs to this pass
+            self._scheduled = True  # the log worker's report belongs to this pass
             log_worker.poll()
             log_worker.may_be_quiet = quiet
         if self.is_over:
@@ -420,7 +427,9 @@ class EngineLoop:
         return self._writes.may_be_taken(self._unapplied_bytes(), self.tickets.open_writes)
 
     def _handle_waiting(self, now: Millis) -> Millis:
-        """Pass the waiting events to the engine; return the time passed with the last one."""
+        """Pass the waiting events to the engine. Return the time that was passed along with the
+        last event.
+        """
         events, self._events = self._events, []
         for event in events:
             self._dispatcher.notice(event)
@@ -453,7 +462,7 @@ class EngineLoop:
             return
         try:
             self._dispatcher.dispatch(self._handle(ShutdownRequested(reason), now_ms()))
-            # without this node the others may lack the quorum to learn the commit index
+            # Without this node, the other nodes may lack the quorum to learn the commit index.
             self._dispatcher.announce_commit()
             self._dispatcher.flush()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)

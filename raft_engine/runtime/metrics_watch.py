@@ -1,8 +1,9 @@
 """The metrics of an engine, and notification of their changes.
 
-They are computed on request, and after events while a caller watches, but then at most every few
-milliseconds; a later event in the same interval is included at its end. Without a watcher a busy
-engine has no cost. `version` counts changes other than those caused by time alone.
+The metrics are computed on request. While a caller watches, they are also computed after events,
+but at most every few milliseconds. A later event in the same interval is included at the end of
+that interval. Without a watcher, the metrics cost a busy engine nothing. `version` counts changes
+other than those caused by time alone.
 Source: openraft `metrics/wait.rs`.
 """
 
@@ -45,7 +46,7 @@ class MetricsWatch:
     thread.
 
     Args:
-        home: The event loop on which metrics are computed; None: that of the caller.
+        home: The event loop on which metrics are computed. None means the caller's loop.
     """
 
     def __init__(self, metrics: ReadMetrics, home: Home | None = None) -> None:
@@ -58,7 +59,7 @@ class MetricsWatch:
         self._taken_at: Millis = 0.0
         self.watchers: set[asyncio.Future[None]] = set()
         self._later: asyncio.TimerHandle | None = None
-        """The next update, if an event followed too soon after the last one."""
+        """The next update, if an event followed too soon after the last update."""
 
     def current(self) -> RaftMetrics:
         """Return the current metrics."""
@@ -66,7 +67,7 @@ class MetricsWatch:
             try:
                 return self._home.ask(self.current)
             except Stopped:
-                pass  # its loop has just ended, so nothing changes any more
+                pass  # the engine's loop has just ended, so nothing changes any more
         self.latest = self._read()
         bare = timeless(self.latest)
         if bare != self._timeless:

@@ -3,8 +3,8 @@ acknowledges them.
 
 The core issues ranges of entries, not bytes. A range becomes as many requests as the size limit
 requires. The unanswered bytes are limited (`WINDOW_BYTES`), so a slow target delays only its own
-requests, which wait here as ranges without data. A new session invalidates everything before, so it
-starts with an empty window.
+requests, which wait here as ranges without data. A new session invalidates all earlier requests, so
+it starts with an empty window.
 Source: dissertation 10.2.1 (pipelining); openraft `replication/`; TCP's window.
 """
 
@@ -86,9 +86,11 @@ class PeerSender:
             self._send_waiting()
 
     def announce(self, committed: LogIndex, term: int) -> None:
-        """Tell the target how many of the entries sent to it are committed, unless it knows. Its
-        acknowledgement is not awaited: it applies only what is durable there. Nothing is sent in
-        the name of a leadership before `term`.
+        """Tell the target how many of the entries sent to it are committed, unless the target
+        already knows.
+
+        The target's acknowledgement is not awaited, because the target applies only entries that
+        are durable on its own disk. Nothing is sent on behalf of a leadership before `term`.
         """
         last, known = self._last_request, min(committed, self._last_sent.index)
         if last is not None and known > last.committed and last.vote.term >= term:
@@ -117,8 +119,8 @@ class PeerSender:
             self._send(command, entries, size)
 
     def _send(self, command: ReplicateEntries, entries: list[Entry], size: int) -> None:
-        """Send one request with `entries`, whose records have `size` bytes. They begin the range of
-        the first waiting command.
+        """Send one request with `entries`, whose records have `size` bytes. These entries are the
+        beginning of the first waiting command's range.
         """
         last = entries[-1]
         # a request never names a commit index beyond its own entries

@@ -5,11 +5,11 @@ whose last acknowledgement the quorum did not need is a spare; the core marks it
 
 Rules:
 1. A spare gets at most one request in `replication_linger_ms`; ranges in between are joined. A full
-   request is never held, nor the first one after a pause.
-2. Held entries leave together with a new batch, so that the spare competes with the others for it.
-   If it answers in time, it is no spare any more.
-3. Without a new batch they leave when they have waited for that time. So this is the most that a
-   write loses if a faster node stalls.
+   request is never held, nor is the first request after a pause.
+2. Held entries leave together with a new batch, so that the spare competes with the other targets
+   for that batch. If the spare answers in time, it is no longer a spare.
+3. Without a new batch, held entries leave after `replication_linger_ms`. So that is the longest
+   time that a write loses if a faster node stalls.
 To the core this is a network that delays messages, so no rule of consensus depends on it.
 Source: the "thrifty" mode of Paxos (Moraru et al., EPaxos, SOSP 2013);
 docs/decisions/0019-the-quorum-is-served-first.md.
@@ -35,7 +35,9 @@ class LingeringSender:
         self._linger_ms = config.replication_linger_ms
         self._entries_max = config.max_payload_entries
         self._ranges_max = config.max_inflight_requests // 2
-        """The core counts held ranges as in flight, and must have room for the next one."""
+        """The most ranges that are held. The core counts held ranges as in flight, and must still
+        be allowed to issue the next range.
+        """
         self._threads = threads
         self._clock = clock
         self._held: list[ReplicateEntries] = []
@@ -83,7 +85,9 @@ class LingeringSender:
         self._sender.acknowledged(session, matching)
 
     def announce(self, committed: LogIndex, term: int) -> None:
-        """Send the held ranges and the commit index now: a caller waits for them at the target."""
+        """Send the held ranges and the commit index now, because a caller on the target is waiting
+        for them.
+        """
         self.release()
         self._sender.announce(committed, term)
 

@@ -1,4 +1,5 @@
-"""Sends snapshots. A point has no data, so in its place goes a shipment: the leader's present state.
+"""Sends snapshots. A point has no data, so the leader sends its present state instead. Such a
+transfer is called a shipment.
 
     leader                                       target
     a chunk of the point, without data    ──►
@@ -8,8 +9,9 @@
       or of a full snapshot built for it
 
 An earlier version answers the empty chunk without a format, and so gets a full snapshot. The core
-sends the empty chunk again after each timeout, until there is a shipment. A target that has rejected a
-file does the same. After a second rejection it gets only empty chunks for a while.
+sends the empty chunk again after each timeout, until there is a shipment. A target that has
+rejected a file also answers without a format. After a second rejection, the target gets only empty
+chunks for a while.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ UNUSED_TIMEOUTS: Final = 15
 """A shipment is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
 a target that connects again resumes its transfer."""
 PAUSE_MS: Final = (2000.0, 60_000.0)
-"""The pause after the second failed attempt in a row, and the limit up to which it doubles."""
+"""The pause after the second failed attempt in a row, and the limit up to which the pause doubles."""
 
 logger = logging.getLogger("raft_engine.engine")
 
@@ -52,7 +54,7 @@ class _Shipment:
     held: HeldSnapshot
     used_at: Millis = 0.0
     command: SendSnapshotChunk | None = None
-    """The latest one. The target has acknowledged the bytes before its offset."""
+    """The latest command. The target has acknowledged the bytes before the command's offset."""
     sent_upto: int = 0
     is_reading: bool = False
 
@@ -86,11 +88,13 @@ class Shipments:
         self._open: dict[PeerId, _Shipment] = {}
         self._opening: set[PeerId] = set()
         self._asked: dict[PeerId, int] = {}
-        """The session in which a target was asked what it takes."""
+        """For each target, the session in which the target was asked which file format it accepts."""
         self._pauses: dict[PeerId, tuple[Millis, Millis]] = {}
-        """For a target whose last attempt has failed: the end of its pause, and the length of the next one."""
+        """For each target whose last attempt has failed, the end of its pause and the length of its
+        next pause.
+        """
         self._held: set[HeldSnapshot] = set()
-        """Also those on their way from or to a thread."""
+        """All held snapshots, including those that are being passed to or from a thread."""
 
     def keep_only(self, peers: Container[PeerId]) -> None:
         """Forget the targets that are not among `peers`."""
@@ -118,7 +122,7 @@ class Shipments:
             self._read(command, read, partial(self._send, command, pace, command.offset))
 
     def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
-        """Send chunks in order, until about so many are not acknowledged."""
+        """Send chunks in order, until about `chunks` chunks are unacknowledged."""
         command, offset = shipment.command, shipment.sent_upto
         assert command is not None
         if shipment.is_reading or offset >= shipment.meta.size_bytes or offset > command.offset + (chunks - 1) * chunk_bytes:
@@ -160,7 +164,9 @@ class Shipments:
         pace.in_time(len(data), lambda: self._transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
-        """Open a shipment for a target that was asked, or release one that is of no more use."""
+        """Open a shipment for a target that has answered the question about its file format, or
+        release a shipment that is no longer useful.
+        """
         shipment = self._open.get(target)
         if response.installed:
             self._pauses.pop(target, None)
@@ -176,7 +182,8 @@ class Shipments:
         elif response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
             if response.rejected:
                 self._note_rejection(target, response.rejected)
-            # without a reason, the target was restarted, perhaps as another version
+            # If the response gives no reason, the target was restarted, perhaps with another
+            # version.
             self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
 
     def _note_rejection(self, target: PeerId, reason: str) -> None:
@@ -203,11 +210,11 @@ class Shipments:
             self._held.pop().close()
 
     def _hold(self, target: PeerId, takes: str) -> _Shipment | None:
-        """Return the present state in a form that the target takes, in a thread."""
+        """Return the present state in a form that the target accepts. This method runs in a thread."""
         try:
             meta, held = self._hold_file_or_rows(takes)
         except (StorageError, StorageFailed, SnapshotDeferred) as error:
-            # the node's own data are not affected, for example by a lack of space for the copy
+            # The node's own data is not affected. For example, there may be no space for the copy.
             logger.warning("there is no snapshot for %s yet: %s", target, error)
             return None
         self._held.add(held)

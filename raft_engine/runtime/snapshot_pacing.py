@@ -1,14 +1,13 @@
 """The speed at which snapshots are sent to a target, and the size of their chunks.
 
 Without a limit, chunks are as small as the connection allows, as the event loop is occupied while
-it sends one (about 2 ms for 1 MiB). They are small if answers come quickly, and grow on a slow
-connection that small ones would leave idle. While no client is served and answers come quickly, a
-shipment has several of the largest chunks in flight, so that both nodes work at once.
+it sends a chunk (about 2 ms for 1 MiB). Chunks are small if answers come quickly, and grow on a
+slow connection that small chunks would leave idle. While no client is served and answers come
+quickly, a shipment has several of the largest chunks in flight, so that both nodes work at once.
 
-With a limit, an average in bytes per second, a chunk is sent when the time for the previous ones
+With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
-treat it as lost.
-etcd and openraft leave this to the application.
+treat it as lost. etcd and openraft leave this to the application.
 """
 
 from __future__ import annotations
@@ -24,13 +23,16 @@ from raft_engine.config import Config
 CHUNK_BYTES_MIN: Final = 128 * 1024
 SOON_S: Final = 0.005
 LATE_S: Final = 0.010
-"""An answer within the first time halves the next chunk, one after the second doubles it."""
+"""An answer within `SOON_S` halves the next chunk, and an answer after `LATE_S` doubles the next chunk."""
 CHUNKS_AHEAD: Final = 3
 AHEAD_S: Final = 0.02
-"""So many are in flight only while answers follow within this time: heartbeats wait behind them."""
+"""`CHUNKS_AHEAD` chunks are in flight only while answers arrive within `AHEAD_S`, because
+heartbeats have to wait behind the chunks.
+"""
 CHUNKS_PER_TIMEOUT = 8
 """The number of chunks sent within `install_snapshot_timeout_ms` at a limited rate, so that an
-answer is due long before it."""
+answer is due long before that timeout.
+"""
 
 
 class Pace:
@@ -48,7 +50,7 @@ class Pace:
         self._bytes_min = self._chunk_bytes = min(CHUNK_BYTES_MIN, self._bytes_max)
 
     def next_chunk_bytes(self) -> int:
-        """Return the size of the next chunk, now that the previous one is answered."""
+        """Return the size of the next chunk, now that the previous chunk is answered."""
         if self._sent_at is not None:
             waited = time.monotonic() - self._sent_at
             if waited > LATE_S:
@@ -58,7 +60,7 @@ class Pace:
         return self._chunk_bytes
 
     def next_window(self) -> tuple[int, int]:
-        """Return as `next_chunk_bytes`, and the number of chunks that may be in flight."""
+        """Return the result of `next_chunk_bytes`, and the number of chunks that may be in flight."""
         is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
         if is_quick and not (self._bytes_per_s or DEMAND.factor) and self._bytes_max > CHUNK_BYTES_MIN:
             return self._bytes_max, CHUNKS_AHEAD

@@ -33,7 +33,8 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
 
 @contextlib.contextmanager
 def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
-    """Do the same for several calls.
+    """Turn the exceptions of a `with` block into errors of the state machine, like
+    `raise_state_machine_error`.
 
     Raises:
         Panicked: The state machine raised an exception or broke its contract.
@@ -46,8 +47,8 @@ def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
 
 
 class SnapshotFailed(SnapshotDeferred):
-    """The state machine raised an exception for a snapshot. Its state is still right, and the log
-    has every entry, so the node continues.
+    """The state machine raised an exception while it took a snapshot. The state is still correct,
+    and the log has every entry, so the node continues.
     """
 
 
@@ -69,6 +70,6 @@ def snapshot_errors(applied: LogId) -> Iterator[None]:
 
 
 def with_snapshot_errors(chunks: Iterable[bytes], applied: LogId) -> Iterator[bytes]:
-    """Yield `chunks` of the state machine, and mark its exceptions."""
+    """Yield the state machine's `chunks`, and mark the exceptions that the iterator raises."""
     with snapshot_errors(applied):
         yield from chunks

@@ -2,7 +2,8 @@
 
 After a stall (a stopped process, a suspended machine, a busy event loop) messages may be waiting in
 the sockets. A follower's late tick is therefore postponed once, so that the leader's heartbeat is
-read before an election starts. A leader's tick never is, as its next heartbeat is late already.
+read before an election starts. A leader's tick is never postponed, because the leader's next
+heartbeat is already late.
 Source: openraft `core/tick.rs`.
 """
 
@@ -28,7 +29,9 @@ def now_ms() -> Millis:
 
 
 class Ticker:
-    """Calls `tick` every `interval_ms` until stopped. `leads`: returns whether this node leads."""
+    """Calls `tick` every `interval_ms` until it is stopped. The function `leads` returns whether
+    this node is the leader.
+    """
 
     def __init__(self, interval_ms: Millis, leads: Callable[[], bool], tick: Callable[[], None]) -> None:
         self._interval_ms = interval_ms

@@ -28,8 +28,8 @@ Done = Callable[[Outcome], None]
 
 
 class Tickets:
-    """The open tickets of one engine. Writes are kept apart, as the outcome of an unanswered one is
-    unknown.
+    """The open tickets of one engine. Writes are kept separately, because the outcome of an
+    unanswered write is unknown.
     """
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Tickets:
         return ticket
 
     def open(self, done: Done, count_max: int | None = None) -> Ticket:
-        """As `open_write`, for any other request."""
+        """Like `open_write`, for any other request."""
         if count_max is not None and len(self._writes) + len(self._others) >= count_max:
             return NO_TICKET
         self._last += 1
@@ -112,7 +112,7 @@ class Tickets:
 
 
 def resolve(future: asyncio.Future[Outcome]) -> Done:
-    """Return a callable that sets its argument as the result of `future`, unless that is
+    """Return a callable that sets its argument as the result of `future`, unless the future is
     cancelled.
     """
 

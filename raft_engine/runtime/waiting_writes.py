@@ -1,4 +1,4 @@
-"""Writes that wait to be appended, and the limit of those in progress.
+"""Writes that wait to be appended, and the limit on the writes in progress.
 
 The bytes that a leader has appended and not applied are limited. Further writes wait here, so their
 callers are slowed down to the speed of disks, followers and the state machine. A write whose time
@@ -18,8 +18,9 @@ from raft_engine.runtime.batching import Batching
 from raft_engine.types.ids import Ticket
 
 UNAPPLIED_BYTES_MAX = 4 * 1024 * 1024
-"""Half of what `entry_cache` holds, so the next entries to apply are still in memory. A larger
-write is appended alone."""
+"""The most bytes that are appended but not applied. The value is half of what `entry_cache` holds,
+so the next entries to apply are still in memory. A larger write is appended alone.
+"""
 _ticket: Final = attrgetter("ticket")
 
 
@@ -35,8 +36,8 @@ class WaitingWrites:
         """Return whether writes should be appended now.
 
         Args:
-            unapplied_bytes: size of the entries that this leader has appended and not applied.
-            open_writes: unanswered writes, including those here.
+            unapplied_bytes: The size of the entries that this leader has appended and not applied.
+            open_writes: The number of unanswered writes, including the writes that wait here.
         """
         waiting = len(self.writes)
         return unapplied_bytes < UNAPPLIED_BYTES_MAX and self._batching.may_begin(waiting, open_writes - waiting)

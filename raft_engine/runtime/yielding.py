@@ -1,7 +1,7 @@
 """Spreads long steps over several rounds of the event loop.
 
 Several long steps in a row, such as large bodies that arrived together, would delay heartbeats by
-their total duration. Shorter ones share a round, so that their writes share a batch.
+their total duration. Shorter steps share a round, so that their writes share a batch.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import asyncio
 
 
 class Turns:
-    """Admits steps to a round until they have `size_max` together. Waiting callers are served in
-    order.
+    """Admits steps to a round until their total size reaches `size_max`. Waiting callers are served
+    in order.
     """
 
     def __init__(self, size_max: int) -> None:
