@@ -1,4 +1,6 @@
-"""What is wrong with the TLS settings and certificates of a node, or would be with new ones."""
+"""Finds what is wrong with a node's TLS settings and certificates, or what would be wrong with new
+settings.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,8 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
 
 
 def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
-    """Return why a node that can be reached with `present` could not be with `new`, or "".
+    """Return why a node that is reachable with the settings `present` would be unreachable with the
+    settings `new`, or "" if there is no such reason.
 
     Args:
         management: The URL of the node.
@@ -80,7 +83,9 @@ def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: floa
 
 
 def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id: NodeId) -> str:
-    """Return how to renew a certificate. An authority of `raftctl cert` names the domain."""
+    """Return advice on how to renew a certificate. If `raftctl cert` created the authority, the
+    authority names the domain.
+    """
     if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
         return "renew it with its issuer, which is not raftctl (the node reloads the files automatically)"
     command = run("", "raftctl cert node", node_id, "--renew") if one is path.own else run("", "raftctl cert ca --renew")

@@ -1,8 +1,8 @@
-"""The certificate files of a running node: new ones are used without a restart.
+"""Watches the certificate files of a running node, so that new certificates are used without a restart.
 
-New files are checked in a thread before they replace the present ones, so that a wrong file changes
-nothing. Certificate and key are two files and change one after the other, so an alarm follows only
-if they still do not fit after a while.
+New files are checked in a thread before they replace the present certificates, so that a wrong file
+changes nothing. Certificate and key are two files and change one after the other, so an alarm
+follows only if the two files still do not match after a while.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from raft_engine.types.metrics import Alarm
 
 ALARM_AFTER_S: Final = 30.0
 RETRY_S: Final = 10.0
-"""Before files that were refused are read again although they are unchanged: a certificate may have
-become valid."""
+"""After this time, files that were refused are read again even if they are unchanged, because a
+certificate may have become valid.
+"""
 logger = logging.getLogger("raft_engine.tls")
 
 
@@ -59,7 +60,8 @@ class CertificateWatch:
     """Keeps `tls` up to date with the files that its settings name."""
 
     def __init__(self, tls: NodeTls, node_id: NodeId, management: str = "") -> None:
-        """
+        """Create the watch.
+
         Args:
             management: The URL of the node, whose host a new certificate must name.
         """
@@ -68,7 +70,7 @@ class CertificateWatch:
         self._management = management
         self._files = FileWatch()
         self._lock = asyncio.Lock()
-        """Settings are checked in a thread, and the last ones must win."""
+        """Serialises changes. Settings are checked in a thread, and the latest settings must win."""
         self._of_files: Alarm | None = None
         self._of_settings: Alarm | None = None
         self._failing_since: float | None = None
@@ -94,11 +96,11 @@ class CertificateWatch:
                 self._of_files = self._failing_since = None
 
     async def use(self, settings: TlsSettings | None, management: str = "") -> bool:
-        """Use other settings, or the same with other files. Return whether they can be used;
-        otherwise the present ones stay.
+        """Switch to other settings, or reload the files of the same settings. Return whether the
+        new settings can be used. If they cannot, the present settings stay in use.
 
         Args:
-            management: The URL of the node under these settings; by default the present one.
+            management: The URL of the node under these settings; by default the present URL.
         """
         async with self._lock:
             present = self._tls.loaded

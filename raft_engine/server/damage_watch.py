@@ -108,7 +108,8 @@ class DamageWatch:
         self._update(differs=differs, is_copy=False)
 
     def acquit(self, findings: int, *, equals_majority: bool) -> None:
-        """End the findings that a complete read, and its comparison, have disproved.
+        """Clear the findings that a complete read of the state, and the comparison of its digest,
+        have disproved.
 
         Args:
             findings: The store's count of findings when that read began.
@@ -137,7 +138,9 @@ class DamageWatch:
             self._loop.call_soon_threadsafe(self._update)
 
     def _update(self, **changes: object) -> None:
-        """Tell the engine, then store the note. That blocks, but is rare, and must precede a restart."""
+        """Tell the engine about the findings, and then store the note. Storing blocks the event
+        loop, but it is rare and must be complete before a restart.
+        """
         if self._engine.is_over:
             return
         self.note = msgspec.structs.replace(self.note, reason=self._known.reason, **changes)

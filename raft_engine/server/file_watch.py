@@ -1,7 +1,8 @@
 """Watches the files that a running node reads again: settings, tokens and certificates.
 
-They may be on a mount that stalls. So no call touches them on the event loop, or in its default
-executor, whose threads the engine needs and the end of the process waits for.
+These files may be on a mount that stalls, so no call touches them on the event loop. The loop's
+default executor is avoided too, because the engine needs that executor's threads, and the process
+waits for them when it ends.
 """
 
 from __future__ import annotations
@@ -34,8 +35,9 @@ class FileWatch:
         self._one_at_a_time = asyncio.Lock()
 
     async def has_changed(self, paths: Sequence[Path]) -> bool:
-        """Return whether the files must be read: they differ from the last `read`, there was none,
-        or they do not respond, which `read` then reports.
+        """Return whether the files must be read. That is the case if they have changed since the
+        last `read`, if they were never read, or if they do not respond. `read` then reports files
+        that do not respond.
         """
         try:
             return await self._run(paths, lambda: _stamps_of(paths)) != self._seen

@@ -53,7 +53,7 @@ class KeyValueHost(Host):
 def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
     """Reset a database that was copied while it was written, if the snapshot and the log have all its entries.
 
-    Such a file may be torn, and a single voter has no other node to compare it with.
+    Such a file may be torn, and a single voter has no other node to compare the file with.
     """
     snapshot, log = data_dir.snapshots.newest(), data_dir.log.state()
     if snapshot is None:

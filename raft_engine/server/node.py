@@ -62,7 +62,8 @@ class Host(ABC):
         node: The node, which sets this attribute before it calls any method.
         has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
         program: The name and version of the present state machine. Only equal programs are compared.
-        forwarded: Carries out the writes that other nodes forward. With None, they are refused.
+        forwarded: Carries out the writes that other nodes forward. With None, such writes are
+            refused.
     """
 
     node: Node
@@ -77,7 +78,9 @@ class Host(ABC):
 
     @property
     def application(self) -> Application | None:
-        """The replicated class for processes that are not members; None if the state machine is no such class."""
+        """The replicated class for processes that are not members, or None if the state machine is
+        not a replicated class.
+        """
         return None
 
     @abstractmethod
@@ -101,11 +104,13 @@ class Host(ABC):
 class Node:
     """One running node. `await Node.open(config, host)` starts it, and `close` or `run` ends it.
 
-    The management endpoint uses it as a `NodeControl`, which documents the properties and actions.
+    The management endpoint uses the node as a `NodeControl`, which documents the properties and
+    actions.
 
     Attributes:
         config: The settings in use. They change when node.toml or the tokens are read again.
-        store: The keys of the present state machine. It is empty until the engine first starts.
+        store: The keys of the present state machine. The store is empty until the engine first
+            starts.
         member: Starts, stops and wipes the engine.
         has_failed: Whether the node ends because its engine failed.
     """
@@ -171,8 +176,9 @@ class Node:
         Args:
             config: The checked settings.
             host: Provides the state machine.
-            ending: The event that ends `run`. Without it, the node belongs to an application, which
-                calls `close`; an operator's request to shut down then sends SIGTERM to the process.
+            ending: The event that ends `run`. Without this event, the node belongs to an
+                application, which calls `close`; an operator's request to shut down then sends
+                SIGTERM to the process.
             settings_file: The node.toml, which is read again whenever the engine is restarted.
             starts_engine: False starts only the endpoint, so that a node whose log cannot be opened
                 can be wiped.
@@ -183,7 +189,7 @@ class Node:
             StorageError: The directory cannot be used.
             TransportError: The node cannot listen on an address.
         """
-        for alarm in config.alarms:  # before a start can fail; without an endpoint, only the log shows them
+        for alarm in config.alarms:  # log these before a start can fail, because without an endpoint only the log shows them
             _log_alarm(alarm)
         loaded_tls = await load_in_thread(config.tls, config.node_id)
         node = cls(config, host, ending, settings_file, loaded_tls, ends_on_failure=ends_on_failure)
@@ -213,7 +219,7 @@ class Node:
         await self.close()
 
     async def close(self) -> None:
-        """End the engine and everything around it. Every waiting call is answered."""
+        """Stop the engine and the rest of the node. Every waiting call is answered."""
         for watch in self._watches:
             watch.cancel()
         self._host.begin_closing()
@@ -234,7 +240,7 @@ class Node:
             await self._server.start(host.strip("[]"), int(port))
 
     def _watch_files(self) -> None:
-        """Follow changes of the files that the settings name. A node.toml may name further ones later."""
+        """Watch the files that the settings name. A node.toml may name further files later."""
         file, config = self._file, self.config
         checks = [file.check] if file is not None else []
         if file is not None or config.tokens_file is not None:
@@ -286,7 +292,7 @@ class Node:
         self.request_shutdown()
 
     async def _status(self, digest_at: int | None) -> bytes:
-        """Return the status for another member, or the digest that it asks for."""
+        """Return this node's status for another member, or the digest that the member asks for."""
         if digest_at is not None:
             return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
         # The module is loaded when it is needed, because an application may have no endpoint.
@@ -469,7 +475,7 @@ class Node:
     def request_shutdown(self) -> None:
         if self._ending is not None:
             self._ending.set()
-        else:  # as a supervisor does; the application closes the node when it ends
+        else:  # send SIGTERM as a supervisor would; the application closes the node when it exits
             os.kill(os.getpid(), signal.SIGTERM)
 
     def free_bytes(self) -> int:

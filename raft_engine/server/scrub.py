@@ -3,14 +3,15 @@
 The problem: checksums find altered bytes, but only when the bytes are read. They cannot find old
 pages, torn copies, foreign files, or a state machine that is not deterministic.
 
-The simple answer is that every node computes a digest now and then. It fails because the nodes are
-at different entries, so even correct nodes have different digests. Stopping the writes for the
-comparison is not acceptable, and a mark on every timer would make an idle cluster write for ever.
+The simple answer is that every node computes a digest now and then. That answer fails because the
+nodes are at different entries, so even correct nodes have different digests. Stopping the writes
+for the comparison is not acceptable, and a mark on every timer would make an idle cluster write for
+ever.
 
 So a round compares the states after one entry. Any node whose round is due begins it:
 
     the log is idle    The node reads its state, and asks the voters for their digests at that entry.
-                       The question makes them read theirs. Nothing is written.
+                       The question makes the voters read their states. Nothing is written.
     the log grows      The leader appends a mark, at which every node reads its state.
 
 Each node that has read asks the voters, and judges only itself. A mark of `raftctl verify digest`
@@ -18,7 +19,7 @@ begins a round as well. The question is part of the request for a member's statu
 release answers with its status, and counts as not comparable.
 
 Rounds take a fixed small share of the time, so a small state is compared often. The time and the
-duration of the last clean read are kept in a file, so a restart does not postpone the next one.
+duration of the last clean read are kept in a file, so a restart does not postpone the next round.
 Source: etcd's periodic corruption check; CockroachDB's consistency checker; ZFS `scrub`.
 """
 
@@ -55,19 +56,25 @@ from raft_engine.types.unreadable import UNREADABLE
 PAUSE_PER_READ: Final = 1000
 """The pause between two rounds, in multiples of the duration of a read."""
 PAUSE_MIN_S: Final = 60.0
-"""Also the time that an overdue round leaves to a node that has just started."""
+"""The shortest pause between two rounds. It also limits how long a node that has just started waits
+before an overdue round.
+"""
 SHARE_OF_PAUSE: Final = (0.8, 0.95)
-"""A round begins early, so that it ends in time, and is due at another moment on each node."""
+"""The range of a random factor for the pause. A round begins early so that it ends in time, and
+begins at a different moment on each node.
+"""
 IDLE_S: Final = 0.5
 """The log counts as idle if it does not grow for this time."""
 ASK_AGAIN_S: Final = (0.05, 5.0)
 """The first and the longest wait for a voter that is still reading."""
 DIGESTS_MAX: Final = 8
 NEW_MARK: Final = 0
-"""In a question, in place of an index: the leader is asked to append a mark."""
+"""A value that a question carries in place of an index. It asks the leader to append a mark."""
 
 Ask = Callable[[NodeId, NodeAddress, int], Awaitable[bytes]]
-"""Sends a member the index of an entry, and returns the answer of its `Scrub.answer`."""
+"""A function that sends a member the index of an entry, and returns the result of that member's
+`Scrub.answer`.
+"""
 
 _decode_answer: Callable[[bytes], DigestAnswer | None] = msgspec.json.Decoder(DigestAnswer | None).decode
 """A node whose engine is stopped answers with null."""
@@ -76,11 +83,12 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class Scrub:
-    """The rounds of one running engine. Used on the engine's event loop; it ends with the engine.
+    """The scrub rounds of one running engine. The scrub runs on the engine's event loop, and ends
+    with the engine.
 
     Args:
-        interval_s: The longest time between two rounds. With 0 the node is compared with no other,
-            and reads its state only to end an alarm.
+        interval_s: The longest time between two rounds. With 0, the node is not compared with other
+            nodes, and reads its state only to clear an alarm.
         program: The name and version of the state machine. Only equal programs are compared.
 
     Attributes:
@@ -102,7 +110,7 @@ class Scrub:
         self._interval_s = interval_s
         self._loop = asyncio.get_running_loop()
         self._digests: dict[int, Digest] = {}
-        """The latest ones by index, oldest first."""
+        """The latest digests by index, oldest first."""
         self._disagreement: Comparison | None = None
         self._failed_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
@@ -132,7 +140,9 @@ class Scrub:
         return tuple(alarms)
 
     async def answer(self, index: int) -> bytes:
-        """Return the `DigestAnswer` for an entry as JSON, and begin to read the state if it is at that entry."""
+        """Return the `DigestAnswer` for an entry as JSON. If that entry is the last applied entry,
+        begin to read the state.
+        """
         if not self._interval_s:
             return msgspec.json.encode(DigestAnswer())
         if index == NEW_MARK:
@@ -157,7 +167,7 @@ class Scrub:
 
     def _pause_s(self) -> float:
         pause_s = max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
-        if self.damage.note.is_copy:  # it serves nothing until a round succeeds
+        if self.damage.note.is_copy:  # a copy serves no requests until a round succeeds
             pause_s = min(pause_s, (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10))
         if not self._interval_s and self.damage.damage is None:
             return math.inf
@@ -173,7 +183,7 @@ class Scrub:
         self._round = asyncio.create_task(work, name="raft-scrub")
 
     async def _begin_after(self, delay_s: float, *, needs_mark: bool = False) -> None:
-        """Begin a round after a delay, unless another node begins one first."""
+        """Begin a round after a delay, unless another node begins a round first."""
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
@@ -183,7 +193,7 @@ class Scrub:
             if self._can_begin():
                 break
         if self._interval_s and (needs_mark or before != self._raft.metrics().last_log) and await self._request_mark():
-            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless it is lost
+            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless the mark is lost
         try:
             self._take(await self._present_digest(), may_repeat=not needs_mark)
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
@@ -191,13 +201,17 @@ class Scrub:
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
 
     def _can_begin(self) -> bool:
-        """Return whether the state is worth reading: it is not being replaced, and a copy has its peers."""
+        """Return whether the state is worth reading. The state must not be in the middle of being
+        replaced, and a copied directory needs its peers.
+        """
         seen = self._raft.metrics()
         is_alone = self.damage.note.is_copy and seen.leader is None
         return not (self.damage.is_halted or is_alone or seen.recovery or seen.restoring)
 
     async def _request_mark(self) -> bool:
-        """Return whether the leader appends a mark. That of an earlier release does not."""
+        """Ask the leader for a mark, and return whether the leader appends it. A leader of an
+        earlier release does not.
+        """
         leader = self._raft.current_leader
         if leader is None or leader == self._raft.node_id:
             return await self._append_mark()
@@ -233,7 +247,7 @@ class Scrub:
         """Wait for the read, compare its result, and plan the next round."""
         index = digest.log_id.index
         if may_repeat:
-            await self._ask_voters(index)  # they must begin before the next entry arrives
+            await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
         await _until_over(digest)
         answers: Mapping[NodeId, DigestAnswer | None] = {}
         if not digest.value.cancelled() and (error := digest.value.exception()) is not None:
@@ -268,7 +282,9 @@ class Scrub:
             wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
 
     def _act_on(self, found: Comparison, digest: Digest) -> None:
-        """Blame or acquit this node. A copy is suspect, so it needs no majority against it."""
+        """Record whether this node's state is wrong, or clear earlier findings. A copied directory
+        is suspect, so it counts as wrong even without a majority against it.
+        """
         self.last = found
         is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or found.missing)
         if (found.has_majority and not found.is_in_majority) or is_lone_copy:
@@ -298,7 +314,9 @@ class Scrub:
 
 
 async def _until_over(digest: Digest) -> None:
-    """Wait for a digest. Others share it, so a cancelled wait must not cancel it."""
+    """Wait for a digest. Other callers share the digest, so cancelling this wait must not cancel
+    the digest.
+    """
     value = asyncio.wrap_future(digest.value)
     value.add_done_callback(lambda done: done.cancelled() or done.exception())
     await asyncio.wait((value,))
@@ -313,6 +331,6 @@ def _read_stamp(stamp: Path) -> tuple[float, float]:
 
 
 def _write_stamp(stamp: Path, read_s: float) -> None:
-    with suppress(OSError):  # the next round is only earlier
+    with suppress(OSError):  # without the file, the next round merely begins earlier
         stamp.touch(FILE_MODE)
         stamp.write_bytes(b"%d\n" % round(read_s * 1000))

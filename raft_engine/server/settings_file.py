@@ -1,8 +1,9 @@
 """The node.toml of a running node: a restarted engine uses its current settings.
 
-Settings of the process or of the data only change when the process is restarted. If one of them
-differs, the engine keeps all its settings, and an alarm names it. An invalid file changes nothing
-either: its alarm is raised as soon as the file is written, before a restart depends on it.
+Settings of the process or of the data only change when the process is restarted. If such a setting
+differs, the engine keeps all its settings, and an alarm names the differing setting. An invalid
+file changes nothing either. The alarm for an invalid file is raised as soon as the file is written,
+before a restart depends on the file.
 """
 
 from __future__ import annotations
@@ -35,21 +36,21 @@ class SettingsFile:
         self._watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
         self._kept: NodeConfig | None = None
-        """The settings in use, if those in the file need a restart of the process."""
+        """The settings in use, if the settings in the file need a restart of the process."""
         self._reading = asyncio.Lock()
-        """One read at a time, so that the alarm is that of the latest content."""
+        """Allows one read at a time, so that the alarm describes the latest content."""
 
     async def check(self) -> None:
-        """Check the file if it has changed, or is invalid: the cause may be in a file that it
-        names.
+        """Check the file if it has changed. Also check an unchanged file that is invalid, because
+        the cause may be in another file that it names.
         """
         if any(alarm.code == _INVALID for alarm in self.alarms) or await self._watch.has_changed([self._path]):
             async with self._reading:
                 await self._read(self._kept)
 
     async def read_security(self, present: NodeConfig) -> NodeConfig:
-        """Return the present settings with [security] and [tls] of the file, if they can be used
-        now, whatever else needs a restart of the process.
+        """Return the present settings with [security] and [tls] taken from the file, if those two
+        sections can be used now. This works even if other settings need a restart of the process.
         """
         async with self._reading:
             found = await self._load()
@@ -63,7 +64,7 @@ class SettingsFile:
         )
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:
-        """Return the settings in the file, or the present ones if the file cannot be used now."""
+        """Return the settings in the file, or the present settings if the file cannot be used now."""
         async with self._reading:
             found = await self._read(present)
         if found is None:
@@ -73,12 +74,12 @@ class SettingsFile:
         return found
 
     async def _read(self, present: NodeConfig | None) -> NodeConfig | None:
-        """Return the settings; None: they cannot be used, and an alarm says why."""
+        """Return the settings, or None if they cannot be used. An alarm then says why."""
         found = await self._load()
         return None if found is None else self._usable(found, present)
 
     async def _load(self) -> NodeConfig | None:
-        """Return the settings; None: the file is invalid, and an alarm says why."""
+        """Return the settings, or None if the file is invalid. An alarm then says why."""
         try:
             return await self._watch.read([self._path], lambda: _load_without_secrets(self._path))
         except ConfigError as error:
@@ -87,7 +88,9 @@ class SettingsFile:
             return None
 
     def _usable(self, found: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:
-        """Return `found`; None: it needs a restart of the process, and an alarm says so."""
+        """Return `found`, or None if those settings need a restart of the process. An alarm then
+        says so.
+        """
         fixed = [name for name in _OF_PROCESS if present is not None and getattr(found, name) != getattr(present, name)]
         if present is not None and fixed:
             self._kept = present
@@ -113,8 +116,9 @@ def _load_without_secrets(path: Path) -> NodeConfig:
 
 
 def _without_token(path: Path, error: str) -> str:
-    """Return an error without the value of `security.tokens`, unless that is a file: a token may be
-    written in place of the path, and every reader of the status sees alarms.
+    """Return an error without the value of `security.tokens`, unless that value names a file. An
+    operator may have written a token in place of the path, and every reader of the status sees
+    alarms.
     """
     try:
         written = tomli.loads(path.read_text("utf-8"))["security"]["tokens"]

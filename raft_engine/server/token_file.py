@@ -21,7 +21,8 @@ class TokenFile:
     """
 
     def __init__(self, config: Callable[[], NodeConfig], use: Callable[[NodeConfig], None]) -> None:
-        """
+        """Create the watch.
+
         Args:
             config: Returns the settings in use, which name the file.
             use: Called with these settings and the new tokens.
@@ -31,7 +32,9 @@ class TokenFile:
         self._use = use
         self._watch = FileWatch()
         self._checked: NodeConfig | None = None
-        """Settings that were replaced since, as by SIGHUP, may have older tokens than the file."""
+        """The settings with which the file was last checked. Settings that have replaced them
+        since, for example after SIGHUP, may have older tokens than the file.
+        """
 
     async def check(self) -> None:
         """Use the file if it has changed."""
