@@ -4,10 +4,11 @@
     prepared   each stores the cluster id and the first configuration, durably
     started    once all have prepared, the decision is final: all are started, and elections begin
 
-The configuration contains incarnations, so it can only name nodes without data: a directory that
-was wiped has another incarnation and is not mistaken for the one that prepared. A member of a
-started cluster ends the attempt. Repeating an interrupted attempt with the same members completes
-it. The leader brings in a member that prepared but missed the start, like any follower.
+The configuration contains incarnations, so it can only name nodes without data. A directory that
+was wiped has another incarnation, and is not mistaken for the directory that prepared. The attempt
+ends if a node already belongs to a started cluster. Repeating an interrupted attempt with the same
+members completes the attempt. If a member prepared but missed the start, the leader replicates to
+it as to any follower.
 Source: docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
@@ -61,7 +62,7 @@ class BootstrapResponder:
 
     Args:
         identity: Returns the identity stored in the directory.
-        save: Replaces it, durably.
+        save: Replaces the identity durably.
         started: Called once when this node is asked to start.
     """
 
@@ -157,10 +158,10 @@ async def initialise(
     ask: Ask,
     data_elsewhere: Callable[[], str] = lambda: "",
 ) -> None:
-    """Form a cluster with these initial members, or complete an attempt with the same ones.
+    """Form a cluster with these initial members, or complete an earlier attempt with the same members.
 
     Args:
-        data_elsewhere: describes where data of this node is, if it has some outside its empty
+        data_elsewhere: Describes where this node's data is, if the node has data outside its empty
             directory.
 
     Raises:
@@ -226,7 +227,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
     member.
 
     Raises:
-        InitializeError: No node answers, another one does, or it belongs to another cluster.
+        InitializeError: No node answers, or the answering node has another id or belongs to another
+            cluster.
     """
     try:
         reply = await ask(address, BootstrapQuery(cluster))
@@ -247,7 +249,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
 
 
 def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
-    """Return cluster id and first configuration: new ones, or those of an unfinished attempt.
+    """Return the cluster id and the first configuration. Both are new, unless an unfinished attempt
+    has already chosen them.
 
     Raises:
         InitializeError: A node is unreachable, or refuses the request.
@@ -347,6 +350,6 @@ def _each(reasons: Mapping[NodeId, str]) -> str:
 
 
 def names(node_ids: list[NodeId]) -> str:
-    """Return `node 1 is`, `nodes 1, 2 are`."""
+    """Return the beginning of a sentence about these nodes, such as `node 1 is` or `nodes 1, 2 are`."""
     listed = ", ".join(map(str, node_ids))
     return f"node {listed} is" if len(node_ids) == 1 else f"nodes {listed} are"

@@ -6,9 +6,9 @@ was restored from a backup or cloned with its machine has forgotten everything a
 taken, and all its checksums are valid. Such a node could vote twice in one term, or help to elect a
 leader that lacks a committed entry.
 
-The simple answer is to refuse every copy. It fails because operators move nodes by copying their
-directories, and a copy that was taken after a clean shutdown has lost nothing. The node cannot tell
-the two cases apart: only its peers know whether it has run since.
+The simple answer is to refuse every copy. That answer fails because operators move nodes by copying
+their directories, and a copy that was taken after a clean shutdown has lost nothing. The node
+cannot tell the two cases apart: only its peers know whether it has run since.
 
 So the node detects that its directory is a copy (`storage/identity`), and its peers judge the copy:
 
@@ -44,8 +44,9 @@ logger = logging.getLogger("raft_engine.node")
 
 ASK_AGAIN_S: Final = 0.25
 ALONE_S: Final = 3.0
-"""How long a copy that knows no other voter waits for a connection from one. Members reconnect at
-least every second."""
+"""How long a copy that knows no other voter waits for a voter to connect. Members reconnect at
+least every second.
+"""
 DISPLACED_HINT: Final = (
     "run one process for each node: stop this one, or correct the address of node {node} in the membership"
 )
@@ -71,7 +72,7 @@ class CopiedDirectory:
 
     @property
     def excluded(self) -> str:
-        """Why the node is excluded; empty: it participates."""
+        """Why the node is excluded, or an empty string if the node participates."""
         identity = self._data_dir.identity
         if identity.superseded_by:
             return identity.fenced
@@ -124,7 +125,7 @@ class CopiedDirectory:
         self._contacted.set()
 
     def recollect(self, asker: PeerId, seen: RaftMetrics) -> Recollection:
-        """Return what this node knows for a voter on a copied directory."""
+        """Return what this node knows about the cluster, for a voter that runs on a copied directory."""
         identity = self._data_dir.identity
         return Recollection(
             vote=seen.vote,
@@ -167,8 +168,8 @@ class CopiedDirectory:
             await asyncio.sleep(ASK_AGAIN_S)
 
     async def _ask_all(self, raft: Raft) -> Verdict:
-        """Ask the other voters. If their answers suffice, ask again and claim the node's place:
-        from then on they refuse the directory that was copied.
+        """Ask the other voters. If their answers suffice, ask again and claim the node's place.
+        From then on, the voters refuse the original directory from which this copy was made.
         """
         verdict = Verdict()
         for claims in (None, self._data_dir.identity.boots[0]):
@@ -210,8 +211,8 @@ class CopiedDirectory:
         return {peer: answer for peer, answer in answers.items() if peer in needed}
 
     def known(self, seen: RaftMetrics) -> Known:
-        """Return the configurations to begin with. A wiped log has none; then it is the first one
-        of the cluster.
+        """Return the configurations whose voters are asked first. A wiped log has no configuration,
+        so the cluster's first configuration is used then.
         """
         if seen.membership.membership.is_empty:
             first = StoredMembership(membership=self._data_dir.identity.membership)
@@ -219,7 +220,7 @@ class CopiedDirectory:
         return seen.committed_membership, seen.membership
 
     def judge(self, seen: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> Verdict:
-        """Return the result of a round of questions. `seen`: the metrics of this node when the
+        """Return the result of a round of questions. `seen` is the metrics of this node when the
         round began.
         """
         identity = self._data_dir.identity

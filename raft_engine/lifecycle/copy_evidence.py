@@ -46,7 +46,7 @@ class Evidence(msgspec.Struct, frozen=True):
         silent: The voters that did not answer.
         runs_at: Where another process runs as this node.
         outdated: Why this is not the newest directory of the node, or "" if no reason is known.
-        knows_members: False for a wiped log, which names nobody to ask.
+        knows_members: False for a wiped log, which names no members to ask.
     """
 
     last: LogId

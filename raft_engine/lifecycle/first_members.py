@@ -25,18 +25,21 @@ from raft_engine.types.metrics import Alarm
 logger = logging.getLogger("raft_engine.node")
 
 RETRY_S = 0.25
-"""Between two attempts to form the cluster. Members are usually started within a second of each
-other."""
+"""The pause between two attempts to form the cluster. Members are usually started within a second
+of each other.
+"""
 LATER_S = 2.0
-"""Between two checks whether a cluster that started without this node has added it."""
+"""The pause between two checks of whether a cluster that started without this node has added the node."""
 
 
 class FirstMembers:
-    """Call `begin` once. `settled` is set when the cluster is formed, or is found to have started
-    without this node; `alarm` says why the node waits.
+    """Forms the cluster from its initial members. Call `begin` once.
+
+    `settled` is set when the cluster is formed, or is found to have started without this node.
+    `alarm` says why the node waits.
 
     Args:
-        answer: What this node answers to requests of others.
+        answer: What this node answers to requests of other nodes.
         init: Forms the cluster, or raises InitializeError.
         restarted: Returns when the engine runs with the first configuration.
         run: Starts a task, and keeps it.
@@ -69,8 +72,8 @@ class FirstMembers:
         return self._data_dir.identity
 
     def begin(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Participate in forming a cluster with exactly these members, unless this node belongs to
-        one. The lowest id initiates it.
+        """Participate in forming a cluster with exactly these members, unless this node already
+        belongs to a cluster. The member with the lowest id initiates the bootstrap.
         """
         if bootstrap_state(self._identity) is BootstrapState.STARTED or bootstrap.waits_to_join(self._identity):
             self.settled.set()
@@ -114,7 +117,8 @@ class FirstMembers:
 
     async def _started_without_me(self, members: dict[NodeId, NodeAddress]) -> tuple[list[NodeId], bool]:
         """Return the members of a started cluster whose first configuration does not name this
-        incarnation of the node, and whether it names no incarnation of it.
+        incarnation of the node. Also return whether that configuration names no incarnation of the
+        node at all.
         """
         request = BootstrapQuery(self._identity.cluster)
         replies = await asyncio.gather(
@@ -135,7 +139,7 @@ class FirstMembers:
         the node.
 
         Args:
-            is_new: the cluster was formed without any node of this id.
+            is_new: Whether the cluster was formed without any node of this id.
         """
         me = self._identity.node_id
         detail = (

@@ -1,8 +1,8 @@
-"""Asks a running cluster for its members, on behalf of a stopped node that is to join it, or to
-begin another one.
+"""Asks a running cluster for its members, on behalf of a stopped node that will join that cluster
+or begin a new cluster.
 
-The node checks where its old cluster was: a cluster that was made from a survivor has kept that
-node's address.
+The node asks at the addresses of its old cluster, because a cluster that was made from a survivor
+has kept the survivor's address.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _WITHIN_S: Final = 2.0
 
 
 def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls: NodeTls) -> Membership | None:
-    """Return the configuration of a running cluster; None: none of its nodes was found.
+    """Return the configuration of a running cluster, or None if no node of that cluster was found.
 
     Args:
         directory: the data directory of the stopped node.
@@ -49,14 +49,15 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
 
 
 def refuse_second_cluster(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> None:
-    """Check that no running node has a member at the address of a stopped one.
+    """Check that no running node has a member at the address of this stopped node.
 
     Args:
-        members: those of a backup. They are asked only if one of them had that address; otherwise
-            this is a rehearsal.
+        members: The members in a backup. They are asked only if one of them had the stopped node's
+            address. Otherwise the restore is a rehearsal.
 
     Raises:
-        WouldLose: One has, or something answers at a member's address and cannot be asked.
+        WouldLose: A running node has a member at that address, or something answers at a member's
+            address and cannot be asked.
     """
     own = site.address.raft
     addresses = {address.raft for address in members.nodes.values()}
@@ -106,7 +107,7 @@ def _known_addresses(directory: Path, identity: Identity) -> set[str]:
 
 
 def _ask(cluster: str, asker: PeerId, addresses: Iterable[str], tls: NodeTls) -> list[BootstrapReply | TransportError]:
-    """Ask in a thread of its own, as the caller's may run an event loop."""
+    """Ask the nodes in a separate thread, because the caller's thread may run an event loop."""
     query = BootstrapQuery(cluster, asker)
 
     async def one(address: str) -> BootstrapReply | TransportError:

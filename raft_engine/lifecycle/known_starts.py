@@ -38,8 +38,8 @@ class KnownStarts:
         )
 
     async def let_take_part(self, peer: PeerId, start: Boot) -> bool:
-        """Refuse the directory from which this start of `peer` was copied. Return whether that is
-        durable, or the start is not the known one.
+        """Begin to refuse the directory from which this start of `peer` was copied. Return True if
+        that refusal is stored durably, or if `start` is not the peer's known start.
         """
         self.boots.takes_part(peer, start)
         await asyncio.wait([self._keep()])
@@ -53,7 +53,7 @@ class KnownStarts:
         return self._keeping
 
     async def _save(self) -> None:
-        """Store the known starts until no new ones have arrived meanwhile."""
+        """Store the known starts, and repeat that until no new starts have arrived during the write."""
         stored: tuple[object, ...] = ()
         while stored != (now := (self.boots.known, dict(self.boots.addresses), self.boots.took_part)):
             stored = now

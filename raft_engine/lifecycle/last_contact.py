@@ -1,7 +1,7 @@
 """Periodically records a time up to which this node holds every acknowledged write.
 
-A follower asks its leader for the end of the log, waits until its own log reaches it, and records
-when it asked. A leader records when a quorum last answered it.
+A follower asks its leader for the end of the log, waits until its own log reaches that end, and
+records when it asked. A leader records when a quorum last answered it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from raft_engine.types.metrics import RaftMetrics, ServerState
 
 EVERY_S: Final = 10.0
 FIRST_S: Final = 1.0
-"""The delay after a start is shorter, so that a node that is soon lost also has a record."""
+"""The delay before the first record after a start. It is shorter than the usual interval, so that a
+node that is lost soon after its start also has a record.
+"""
 logger = logging.getLogger("raft_engine.node")
 
 Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]

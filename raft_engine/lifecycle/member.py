@@ -56,10 +56,11 @@ logger = logging.getLogger("raft_engine.node")
 
 ASK_TIMEOUT_S = 2.0
 DIRECTORY_LOOK_S = 1.0
-"""Between two checks of the data directory, which limits how long a node acknowledges writes after
-its directory is gone."""
+"""The pause between two checks of the data directory. It limits how long a node acknowledges writes
+after its directory is gone.
+"""
 INTRODUCTION_S = 1.0
-"""How long a start waits for a member that does not even refuse."""
+"""How long a start waits for a member that neither accepts nor refuses the connection."""
 REPLY_FLUSH_S = 0.05
 """Time for the answer to "start" to leave over the transport, which is closed for the restart."""
 
@@ -78,10 +79,11 @@ class Member:
     Args:
         on_failure: Called when the engine has failed and the next start is possible.
         make_state_machine: Called each time the engine starts.
-        forwarded: Carries out writes that other nodes pass on; None: they are refused.
+        forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         started: Called with each engine that has started.
-        status: Returns the status of this node for other members; None: they are refused.
-        release_state_machine: Called in a thread when that engine has ended or could not start.
+        status: Returns the status of this node for other members. With None, requests for the
+            status are refused.
+        release_state_machine: Called in a thread when an engine has ended or could not start.
     """
 
     def __init__(
@@ -105,7 +107,7 @@ class Member:
         self.failure: str | None = None
         """Why the engine failed."""
         self.is_directory_gone = False
-        """Whether it failed because the data directory was moved or removed."""
+        """Whether the engine failed because the data directory was moved or removed."""
         self.engine_starts = 0
         """The number of engine starts in this process."""
         self.data_dir = data_dir
@@ -277,7 +279,7 @@ class Member:
             await self._stop("the data of this node is being replaced")
             try:
                 await asyncio.to_thread(self.data_dir.start_anew, replace)
-                self._boots.refused_by.clear()  # they refused the old incarnation
+                self._boots.refused_by.clear()  # those peers refused the old incarnation
                 self._boots.displaced_by.clear()
             finally:
                 self._is_boot_named = False
@@ -377,9 +379,9 @@ class Member:
             self._run(self._confirm_copy(raft))
 
     async def _write_down_moved(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
-        with contextlib.suppress(RaftError):  # the engine ends: the next start goes on
+        with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
             await write_down(raft, moved)
-            self._moved.clear()  # a later move is in the configuration alone
+            self._moved.clear()  # a later move is recorded only in the configuration
             await asyncio.to_thread(write_moved, self.data_dir.path, {}, Files())
 
     def _other_voters(self) -> dict[PeerId, str]:
@@ -439,8 +441,8 @@ class Member:
     # -- fencing -----------------------------------------------------------------------------------
 
     def _supersede(self, cluster_id: str, why: str) -> None:
-        """Fence this node: a process at a member's address reports that the cluster with this id
-        replaced the node's own.
+        """Fence this node, because a process at a member's address reports that the cluster with
+        this id has replaced this node's cluster.
         """
         if self.identity.fenced or self._is_closing:
             return
@@ -505,7 +507,7 @@ class Member:
         """Discard a preparation that was never started.
 
         Raises:
-            InitializeError: It has started.
+            InitializeError: The cluster has already started.
         """
         await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
 
@@ -518,8 +520,8 @@ class Member:
         return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
 
     def begin_bootstrap(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Participate in forming a cluster with exactly these members, unless this node belongs to
-        one. The lowest id initiates it.
+        """Participate in forming a cluster with exactly these members, unless this node already
+        belongs to a cluster. The member with the lowest id initiates the bootstrap.
         """
         self._first.begin(members)
 
@@ -536,8 +538,8 @@ class Member:
         """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
 
         Raises:
-            TransportError: It does not answer in time.
-            OlderMemberError: It runs an earlier version.
+            TransportError: The member does not answer in time.
+            OlderMemberError: The member runs an earlier version.
         """
         raft_address = self._moved.get(node_id, address.raft)
         hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me, digest_at)

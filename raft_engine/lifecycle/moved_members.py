@@ -35,7 +35,7 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
             logger.info("the cluster's membership now has the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:
-            # another change is in progress, or another leader makes this one
+            # Another change is in progress, or another leader is making this change.
             with contextlib.suppress(RaftError):
                 await raft.change_membership(set_addresses=differing)
         await raft.wait_change(version, RETRY_S)

@@ -1,5 +1,5 @@
-"""Begins a cluster with the state of another one: from a backup, or from a node that remains after
-the loss of a majority.
+"""Begins a cluster with the state of another cluster: from a backup, or from a node that remains
+after the loss of a majority.
 
 The node must be stopped. It becomes the only voter of a new cluster, and its old data are moved to
 another directory. Other nodes join with empty directories.
@@ -48,7 +48,9 @@ class Site(NamedTuple):
 
 
 class Begun(NamedTuple):
-    """`retired`: the name of the directory with the old data. "": there were none."""
+    """The result of beginning a cluster. `retired` is the name of the directory with the old data,
+    or "" if there was no old data.
+    """
 
     retired: str
     cluster_id: str
@@ -59,9 +61,9 @@ class Locked(NamedTuple):
     """A locked data directory.
 
     Attributes:
-        identity: None if it has none.
+        identity: The directory's identity, or None if there is no identity.
         retired: The name of the directory with the data that the present data replaced, or "".
-        was_interrupted: That replacement was incomplete until now.
+        was_interrupted: Whether that replacement was incomplete until the directory was locked.
     """
 
     identity: Identity | None
@@ -74,8 +76,8 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
     """Lock the data directory, and complete a replacement that was interrupted.
 
     Args:
-        joins: the id of a cluster that the node is to join, which may need another node id than its
-            old cluster.
+        joins: The id of a cluster that the node will join. The node may need a different node id
+            there than in its old cluster.
 
     Raises:
         StorageError: The data cannot be read or used.
@@ -126,13 +128,13 @@ def begin_with_backup(
     cluster_id: str = "",
     check: Callable[[BackupDescription], None] = lambda _found: None,
 ) -> Begun:
-    """Replace a locked directory by that of the only voter of a new cluster with the backup's
-    state.
+    """Turn a locked directory into the directory of the only voter of a new cluster that has the
+    backup's state.
 
     Args:
-        replaces: nodes of the old cluster that start again must stop.
-        cluster_id: "": a random one.
-        check: called before anything is changed; it may raise.
+        replaces: Whether nodes of the old cluster that start again must stop.
+        cluster_id: The id of the new cluster. With "", a random id is generated.
+        check: Called before anything is changed. It may raise an exception.
 
     Raises:
         Damaged: The backup is corrupt or incomplete.
@@ -154,7 +156,7 @@ def begin_with_backup(
     is_blank = identity is not None and not identity.has_promised
     if identity is None or not is_blank:
         new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
-    else:  # other nodes may know its starts
+    else:  # keep the identity, because other nodes may know its starts
         new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
     new = msgspec.structs.replace(
         new,
@@ -173,8 +175,8 @@ def begin_with_backup(
 
 
 def _last_entry(path: Path) -> LogId:
-    """Return the last readable entry in the present directory. It may belong to the same cluster,
-    and be later than the backup.
+    """Return the last readable entry in the present directory. That entry may belong to the same
+    cluster, and be later than the backup.
     """
     try:
         return last_readable(path) if (path / LOG_DIRECTORY / MARKS_NAME).exists() else BEFORE_LOG
@@ -207,7 +209,7 @@ def has_followed(plan: RecoveryPlan, identity: Identity | None) -> bool:
 
 def has_joined(cluster_id: str, identity: Identity | None) -> bool:
     """Return whether the node has data of this cluster, which may be the only copy. A fenced
-    directory does not count: only an empty one can take its place.
+    directory does not count: only an empty directory can take its place.
     """
     return identity is not None and identity.cluster_id == cluster_id and identity.has_promised and not identity.fenced
 
@@ -263,7 +265,8 @@ def follow_plan(
     "" if it had none.
 
     Args:
-        on_left_out: Gets the damaged keys that the plan leaves out. Without it none are left out.
+        on_left_out: Gets the damaged keys that the plan leaves out. Without this function, no keys
+            are left out.
     """
     boots = tuple(
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
@@ -294,8 +297,8 @@ def _last_of(survivor: Survivor) -> LogId:
 
 
 def join(site: Site, cluster_id: str) -> str:
-    """Make a locked directory an empty one that can join only this cluster. Return as `follow_plan`
-    does.
+    """Turn a locked directory into an empty directory that can join only this cluster. Return the
+    name of the directory with the old data, or "" if there was no old data.
     """
     return join_cluster(
         site.directory, Identity(site.cluster, site.node_id, new_incarnation(_FILES), cluster_id=cluster_id), _FILES

@@ -39,7 +39,7 @@ class SavedOffline(NamedTuple):
         keys: The number of keys in the backup.
         last: The last entry whose effect is in the backup.
         committed: The last of these entries that is known to be committed.
-        may_lack_entries: Whether damage has kept later entries out of the backup, or may have.
+        may_lack_entries: Whether damage may have kept later entries out of the backup.
         problems: The damage in the directory, as `inspect` reports it.
         left_out: The damaged keys that the backup lacks, if any.
     """
@@ -103,7 +103,8 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:
-    """Return the identity. Data that a wipe retired has none, and is in the node's directory.
+    """Return the identity. Data that a wipe has retired has no identity of its own, so the identity
+    comes from the node's directory, which contains that data.
 
     Raises:
         StorageError: There is no identity.
@@ -120,7 +121,7 @@ def _membership(directory: Path, identity: Identity, files: Files) -> StoredMemb
 
 
 def _last_written(directory: Path, files: Files) -> str:
-    """Return the time of the last change of the log, as the state is from then."""
+    """Return the time of the last change of the log, because the state dates from that time."""
     log = directory / LOG_DIRECTORY
     times = [(log / name).stat().st_mtime for name in files.names(log)] or [directory.stat().st_mtime]
     return f"{dt.datetime.fromtimestamp(max(times), dt.UTC):%Y-%m-%dT%H:%M:%SZ}"

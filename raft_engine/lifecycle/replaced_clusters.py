@@ -1,6 +1,7 @@
-"""Stores which clusters this one has replaced, as other members report them.
+"""Stores which clusters this cluster has replaced, as other members report them.
 
-A blank node receives such reports before it knows its own cluster, so they are kept by cluster id.
+A blank node receives such reports before it knows its own cluster, so the reports are kept by
+cluster id.
 Source: docs/disaster.md.
 """
 
@@ -25,7 +26,7 @@ class ReplacedClusters:
 
     Args:
         run: Starts a task that the member awaits when it closes.
-        superseded: As in `Succession`.
+        superseded: Has the same meaning as in `Succession`.
     """
 
     def __init__(

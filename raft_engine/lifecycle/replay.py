@@ -2,8 +2,9 @@
 recovery.
 
 A state can begin with a full snapshot, the state machine's own files, a leader's file that waited
-for its installation, or nothing at all. The log continues it. The directory is inspected first, and
-the intact beginning that leads furthest is taken. Nothing in the directory is changed.
+for its installation, or nothing at all. The log continues that beginning. The directory is
+inspected first, and the intact beginning that leads to the latest entry is used. Nothing in the
+directory is changed.
 """
 
 from __future__ import annotations
@@ -44,20 +45,22 @@ _APPLIED_AT_ONCE: Final = 1000
 
 
 class _Origin(enum.IntEnum):
-    """What a state begins with. Of two that lead equally far, the higher one is taken."""
+    """What a state begins with. If two beginnings lead to the same entry, the beginning with the
+    higher value is used.
+    """
 
     SALVAGED = 0
     """The intact rows of a damaged database."""
     FILES = 1
-    """The state machine's files. They are copied only if a snapshot and the log have less."""
+    """The state machine's files. They are copied only if a snapshot and the log do not reach as far."""
     SNAPSHOT = 2
     POINT = 3
-    """The same files, where they stand for the snapshot."""
+    """The state machine's files, if the newest snapshot is a point and so has no data of its own."""
     RECEIVED = 4
 
 
 class _Start(NamedTuple):
-    """A possible beginning. `entry`: the last entry whose effect it has."""
+    """A possible beginning of the state. `entry` is the last entry whose effect the beginning includes."""
 
     origin: _Origin
     entry: LogId
@@ -89,7 +92,7 @@ class Replayed(NamedTuple):
 
     @property
     def may_lack_entries(self) -> bool:
-        """Whether the node had entries after `last`, or its damaged log may have had some."""
+        """Whether the node had entries after `last`, or its damaged log may have had such entries."""
         return self.last < self.committed or any(problem["part"] == Part.LOG.value for problem in self.problems)
 
 
@@ -107,7 +110,8 @@ def replay(
 
     def chunks(scratch: Path) -> Iterator[bytes]:
         with replayed(path, kind, scratch, files, skip_damaged=on_left_out is not None) as state:
-            # a state machine on disk may be beyond a damaged entry, at which the log counts as ended
+            # A state machine on disk may be ahead of a damaged entry, at which the log counts as
+            # ended.
             if state.last < last or last < state.last == state.log_end:
                 message = f"the log ends with {state.last}, not with {last}; nothing was changed"
                 raise ExpectationFailed(message, path=str(path))
@@ -191,7 +195,7 @@ def _check_readable(report: Report, reach: LogId | None, hint: str) -> None:
 
     Args:
         reach: The last entry of the best beginning and the log. None if there is no beginning.
-        hint: The way to the intact keys, if there is one.
+        hint: Advice on how to save the intact keys, if that is possible.
     """
     problems = report["problems"]
     for problem in problems:
@@ -224,8 +228,8 @@ def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iter
 
 
 def _entries_after(path: Path, end: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
-    """Yield the entries that continue a state, up to the first one that cannot be read. The
-    inspection has reported that one.
+    """Yield the entries that continue a state, up to the first entry that cannot be read. The
+    inspection has already reported that entry.
     """
     if purged.index == end.index and purged != end:
         return  # a start would reset the log to the snapshot

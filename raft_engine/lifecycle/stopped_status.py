@@ -1,7 +1,7 @@
 """Reports to other members the status of a node whose engine is stopped or has failed.
 
-A running engine does this over its transport. Without it, `/v1/cluster` would show such a node as
-unreachable, but not why it stopped.
+A running engine does this over its transport. Without this module, `/v1/cluster` would show such a
+node as unreachable, and would not say why the node stopped.
 """
 
 from __future__ import annotations

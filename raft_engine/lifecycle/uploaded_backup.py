@@ -1,5 +1,6 @@
-"""Receives a backup in parts on a running node without data, and begins a new cluster with it.
-The parts may be repeated, and an interrupted upload can continue. It does not survive the process.
+"""Receives a backup in parts on a running node without data, and begins a new cluster with that
+backup. The parts may be repeated, and an interrupted upload can continue. An upload does not
+survive the process.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ _CHECKSUM_BYTES: Final = 32
 
 
 class Part(NamedTuple):
-    """Bytes of a backup from `offset`. `checksum`: the last 32 bytes of the file, which identify
-    it.
+    """The bytes of a backup from `offset` on. `checksum` is the last 32 bytes of the file, which
+    identify the backup.
     """
 
     checksum: bytes
@@ -34,7 +35,9 @@ class Part(NamedTuple):
 
 
 class Received(NamedTuple):
-    """`cluster_id`: the cluster that began with the backup. "": the backup is not complete yet."""
+    """The result of receiving a part. `cluster_id` is the cluster that began with the backup, or ""
+    if the backup is not complete yet.
+    """
 
     received_bytes: int
     cluster_id: str
