@@ -149,7 +149,7 @@ def _print(directory: Path, report: Report, options: argparse.Namespace) -> None
     if options.entries is not None:
         print("entries:")
         for entry in _readable_entries(directory, *options.entries):
-            print(entry_line(entry_report(entry)))
+            print(entry_line(entry))
         sys.stdout.flush()
 
 

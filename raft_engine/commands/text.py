@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any, Final
 
+from raft_engine.commands.entries import entry_report
 from raft_engine.common.quantities import human_bytes
 from raft_engine.common.text import printable
+from raft_engine.types.entry import Entry, EntryKind
+from raft_engine.types.membership import Membership, decode_membership
 
 Report = dict[str, Any]
 _NAMES_MAX: Final = 5
@@ -39,13 +41,14 @@ def report_lines(report: Report) -> list[str]:
     return [printable(line) for line in (*lines, *_verdict(report))]
 
 
-def entry_line(entry: Report) -> str:
+def entry_line(stored: Entry) -> str:
     """Return one entry: `1180  term 5, leader 1  normal  put color (4 bytes) "blue"`."""
+    entry = entry_report(stored)
     what = entry["kind"]
     if "command" in entry:
         what += "  " + "; ".join(map(_operation, entry["command"]["operations"]))
-    elif entry["kind"] == "membership":
-        what += f"  {_members(entry['membership'])}"
+    elif stored.kind == EntryKind.MEMBERSHIP:
+        what += f"  {_members(decode_membership(stored.data))}"
     elif entry["data_bytes"]:
         shown = entry["data_hex"][:64]
         what += f"  {entry['data_bytes']} bytes {shown}" + ("…" if len(shown) < len(entry["data_hex"]) else "")
@@ -56,11 +59,10 @@ def _written_by(entries: Report) -> str:
     return f"term {entries['term']}, " + (f"leader {entries['node_id']}" if entries["node_id"] else "no leader")
 
 
-def _members(membership: str) -> str:
-    """Return `Membership{1,2}->{1,3} learners{4}` in words."""
-    words = {"Membership": "voters", "->": "changing to", "learners": "learners"}
-    sets = re.findall(r"(Membership|->|learners)\{([\d,]*)\}", membership)
-    return "; ".join(f"{words[kind]} {ids.replace(',', ', ')}" for kind, ids in sets) or "no voters"
+def _members(membership: Membership) -> str:
+    """Return a membership in words: `voters 1, 2; changing to 1, 3; learners 4`."""
+    sets = [*zip(("voters", "changing to"), membership.configs, strict=False), ("learners", membership.learners)]
+    return "; ".join(f"{name} {', '.join(map(str, sorted(ids)))}" for name, ids in sets if ids) or "no voters"
 
 
 def _operation(operation: Report) -> str:

@@ -18,8 +18,9 @@ from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import stored, write
-from raft_engine.types.entry import EntryKind
+from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import Membership, NodeAddress, encode_membership
 from tests.commands.directories import ENTRIES, LAST, contents, damage, entry, first_segment
 from tests.storage.data_dirs import BARRIER as LATER
 from tests.storage.data_dirs import open_dir, remove
@@ -330,5 +331,7 @@ def test_a_terminal_shows_a_progress_bar(monkeypatch):
 
 
 def test_a_membership_is_listed_in_words():
-    joint = {"index": 1, "term": 0, "node_id": 0, "kind": "membership", "membership": "Membership{1,2}->{1,3} learners{4}"}
+    nodes = {node: NodeAddress(f"n{node}:1") for node in (1, 2, 3, 4)}
+    members = Membership(configs=({2: "b", 1: "a"}, {1: "a", 3: "c"}), learners={4: "d"}, nodes=nodes)
+    joint = make_entry(0, 0, 1, EntryKind.MEMBERSHIP, encode_membership(members))
     assert entry_line(joint).strip() == "1  term 0, no leader  membership  voters 1, 2; changing to 1, 3; learners 4"
