@@ -25,9 +25,9 @@ from typing import Final
 
 from raft_engine.core.commands import Command
 from raft_engine.testing.minimising import Minimised, Runner, Schedule, failure_of, minimise
-from raft_engine.testing.sim.event_text import plain
+from raft_engine.testing.sim import event_text
 from raft_engine.testing.sim.failure import SimulationFailed
-from raft_engine.testing.sim.faults import AllBut, Happened
+from raft_engine.testing.sim.faults import AllBut
 from raft_engine.testing.sim.node import Notice, SimNode
 from raft_engine.testing.sim.sequence_chart import ROWS, WIDTH, Recorder, chart
 from raft_engine.types.ids import NodeId
@@ -59,7 +59,7 @@ class FailureReport:
         lines = [f"seed {self.schedule.seed} FAILED, with {self.code}", "", *_labelled("broken promise", failure.promise)]
         lines += _labelled("", failure.meaning) if failure.meaning else []
         lines += [
-            *_labelled("what was seen", plain(failure.what.removeprefix(f"{failure.promise}: "))),
+            *_labelled("what was seen", failure.seen),
             *_labelled("when", f"{failure.at_ms:.1f} ms from the start, {failure.phase}"),
             "",
             *self._schedule(),
@@ -90,7 +90,7 @@ class FailureReport:
             return [*lines, "                it fails without any fault"]
         lines.append(f"{'at ms':>10}  {'serial':>10}  fault")
         for fault in failure.happened[-FAULTS_LISTED:]:
-            lines.append(f"{fault.at:10.1f}  {fault.serial:10}  {textwrap.shorten(_name(fault), WIDTH - 24)}")
+            lines.append(f"{fault.at:10.1f}  {fault.serial:10}  {textwrap.shorten(event_text.fault(fault), WIDTH - 24)}")
         if len(failure.happened) > FAULTS_LISTED:
             lines.append(f"            ({len(failure.happened) - FAULTS_LISTED} earlier ones are not shown)")
         return lines
@@ -197,7 +197,3 @@ def _size(failure: SimulationFailed, schedule: Schedule) -> str:
     return (
         f"{count} {'fault' if count == 1 else 'faults'} in {schedule.seconds:g} s{', then healing' if schedule.heal else ''}"
     )
-
-
-def _name(fault: Happened) -> str:
-    return f"{fault.kind.replace('_', ' ')}: {plain(fault.detail)}"

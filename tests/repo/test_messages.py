@@ -24,10 +24,9 @@ OF_OTHERS = {
     "raftctl/config/file.py": "msgspec",
     "raftctl/runbook/toml/format.py": "msgspec",
     "raft_engine/kv/extension.py": "SQLite",
+    "raft_engine/testing/sim/failure.py": "any failed assertion in a simulation, which users write too",
 }
 """The files that search messages, and whose messages these are."""
-SIMULATOR = "raft_engine/testing/"
-"""Its failure reports are drawn from the text of its own trace."""
 
 
 def is_message(node, names):
@@ -72,7 +71,7 @@ def searches(source):
 
 def test_no_code_searches_a_message_of_our_own():
     paths = [path for package in ("raftctl", "raft_engine") for path in sorted((ROOT / package).rglob("*.py"))]
-    names = [name for path in paths if not (name := path.relative_to(ROOT).as_posix()).startswith((SIMULATOR, *OF_OTHERS))]
+    names = [name for path in paths if (name := path.relative_to(ROOT).as_posix()) not in OF_OTHERS]
     assert {name: lines for name in names if (lines := searches((ROOT / name).read_text("utf-8")))} == {}
 
 

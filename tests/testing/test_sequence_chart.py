@@ -6,10 +6,11 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.testing.sim.event_text import plain
-from raft_engine.testing.sim.faults import Faults
+from raft_engine.testing.sim import event_text
+from raft_engine.testing.sim.faults import Faults, Happened
 from raft_engine.testing.sim.sequence_chart import Recorder, chart
 from raft_engine.testing.simulator import CALM, Simulation
+from raft_engine.types.ids import PeerId
 
 
 def drawn(seconds, faults=CALM, nodes=3, rows=100_000):
@@ -72,5 +73,7 @@ def test_only_the_last_rows_are_kept():
     assert len([line for line in lines if line[:10].strip()]) == 10  # without a time it is the rest of a long row
 
 
-def test_details_name_nodes_by_number():
-    assert "node 3 to 1: 1->2, 2->1" == plain("n3.ab12cd to 1: [(1, 2), (2, 1)]")
+def test_a_fault_names_nodes_by_number_and_the_trace_keeps_their_incarnations():
+    fault = Happened(1, "slow_links", 0.0, (PeerId(3, "ab12cd34"), " and ", [1, 2], ": ", [(1, 2), (2, 1)]))
+    assert event_text.fault(fault) == "slow links: node 3 and 1, 2: 1->2, 2->1"
+    assert fault.detail == "n3.ab12cd and [1, 2]: [(1, 2), (2, 1)]"

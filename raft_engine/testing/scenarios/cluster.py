@@ -118,7 +118,7 @@ class Flight:
     message: Message
 
     def __str__(self) -> str:
-        return f"{self.sender.node_id}->{self.target.node_id} {describe(self.message)}"
+        return f"{self.sender.node_id}->{self.target.node_id} {' '.join(filter(None, describe(self.message)))}"
 
 
 class Cluster:
@@ -379,37 +379,37 @@ def span(after: int, upto: int) -> str:
     return f"[{after + 1}]" if upto == after + 1 else f"[{after + 1}..{upto}]"
 
 
-def describe(message: Message) -> str:
-    """Return a message as one short line."""
+def describe(message: Message) -> tuple[str, str]:
+    """Return the kind of a message, by which a scenario selects it, and the rest of its line."""
     if isinstance(message, VoteRequest):
         kind = "PreVote" if message.pre_vote else "Vote"
-        return f"{kind} T{message.term} last={short(message.last_log_id)}{' transfer' * message.leadership_transfer}"
+        return kind, f"T{message.term} last={short(message.last_log_id)}{' transfer' * message.leadership_transfer}"
     if isinstance(message, VoteResponse):
         kind = "PreVote" if message.pre_vote else "Vote"
         if message.granted:
-            return f"{kind}Granted T{message.term}"
-        return f"{kind}Refused T{message.term} reason={message.reason} its-term={message.vote.term}"
+            return f"{kind}Granted", f"T{message.term}"
+        return f"{kind}Refused", f"T{message.term} reason={message.reason} its-term={message.vote.term}"
     if isinstance(message, AppendRequest):
         entries = span(message.prev.index, message.prev.index + len(message.entries))
-        return f"Append T{message.vote.term} prev={short(message.prev)} {entries} commit={message.committed}"
+        return "Append", f"T{message.vote.term} prev={short(message.prev)} {entries} commit={message.committed}"
     if isinstance(message, AppendResponse):
         if message.accepted:
-            return f"Accepted T{message.vote.term} upto={message.matching.index}"
-        return f"Refused T{message.vote.term} prev={short(message.conflict)} its-last={short(message.last)}"
+            return "Accepted", f"T{message.vote.term} upto={message.matching.index}"
+        return "Refused", f"T{message.vote.term} prev={short(message.conflict)} its-last={short(message.last)}"
     if isinstance(message, SnapshotChunk):
         end, size = message.offset + len(message.data), message.meta.size_bytes
         part = "" if end - message.offset == size else f" bytes={message.offset}..{end} of {size}"
-        return f"Snapshot T{message.vote.term} upto={short(message.meta.last_log_id)}{part}"
+        return "Snapshot", f"T{message.vote.term} upto={short(message.meta.last_log_id)}{part}"
     if isinstance(message, SnapshotChunkResponse):
         state = f"installed upto={short(message.last_log_id)}" if message.installed else f"has={message.next_offset} bytes"
-        return f"SnapshotAnswer T{message.vote.term} {state}"
+        return "SnapshotAnswer", f"T{message.vote.term} {state}"
     if isinstance(message, TransferRequest):
-        return f"TimeoutNow T{message.vote.term} last={short(message.last_log_id)}"
+        return "TimeoutNow", f"T{message.vote.term} last={short(message.last_log_id)}"
     if isinstance(message, ReadIndexRequest):
-        return "ReadIndex?"
+        return "ReadIndex?", ""
     if isinstance(message, ReadIndexResponse):
-        return f"ReadIndex {message.index or 'unknown'}"
-    return "TimeoutNowAccepted" if message.accepted else f"TimeoutNowRefused reason={message.reason}"
+        return "ReadIndex", f"{message.index or 'unknown'}"
+    return ("TimeoutNowAccepted", "") if message.accepted else ("TimeoutNowRefused", f"reason={message.reason}")
 
 
 def describe_outcome(outcome: Outcome) -> str:

@@ -36,7 +36,7 @@ from raft_engine.core.events import (
 )
 from raft_engine.core.progress import Progress
 from raft_engine.errors import ConfigError
-from raft_engine.testing.scenarios.cluster import Actor, Cluster, Flight, address_of, describe_hard_state, short
+from raft_engine.testing.scenarios.cluster import Actor, Cluster, Flight, address_of, describe, describe_hard_state, short
 from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.hard_state import HardState, Recovery
@@ -243,7 +243,7 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
     def meant(flight: Flight) -> bool:
         sender, target = str(flight.sender.node_id), str(flight.target.node_id)
         on_link = not links or any(one in {"", sender} and other in {"", target} for one, other in links)
-        return on_link and (not kinds or str(flight).split()[1] in kinds)
+        return on_link and (not kinds or describe(flight.message)[0] in kinds)
 
     found = [flight for flight in cluster.flights if meant(flight)]
     if not found:

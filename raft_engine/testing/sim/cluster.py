@@ -13,7 +13,7 @@ from typing import Final
 from raft_engine.config import Config
 from raft_engine.core.commands import Command
 from raft_engine.core.events import MessageReceived, PeerConnected, PeerLost, PeerReplaced
-from raft_engine.testing.sim.faults import Chaos, Faults
+from raft_engine.testing.sim.faults import Chaos, Faults, Part
 from raft_engine.testing.sim.handshake import Process
 from raft_engine.testing.sim.invariants import Checks
 from raft_engine.testing.sim.network import SimNetwork
@@ -78,6 +78,10 @@ class SimCluster(ABC):
         self.trace.append(line)
         self.trace_hash.update(line.encode())
         self.counters[what] = self.counters.get(what, 0) + 1
+
+    def note_fault(self, serial: int, kind: str, *parts: Part, lasts_ms: float = 0.0) -> None:
+        """Record a fault that has happened, and add it to the trace."""
+        self.note(kind, self.chaos.note(serial, kind, *parts, lasts_ms=lasts_ms).detail)
 
     @abstractmethod
     def record(self, node: SimNode, event: Notice, commands: list[Command]) -> None:

@@ -92,7 +92,9 @@ class Copies:
         def put_back() -> None:
             if node.me == me and not self._simulation.chaos.is_over and self._may_forget(node, alone=in_order):
                 lost = node.durable.last.index - image.durable.last.index
-                self._note(serial, "copied_directory", f"{node.me} loses {lost} entries, ended in order: {in_order}")
+                self._simulation.note_fault(
+                    serial, "copied_directory", node.me, f" loses {lost} entries, ended in order: {in_order}"
+                )
                 self._returns.begin(node, COPIED)
                 self._put_in_place(node, image)
                 original = node.previous_disk
@@ -162,7 +164,7 @@ class Copies:
         nodes = list(self._simulation.nodes.values())
         if not all(map(self._is_sound, nodes)):
             return
-        self._note(serial, "copied_cluster", f"{len(nodes)} nodes")
+        self._simulation.note_fault(serial, "copied_cluster", f"{len(nodes)} nodes")
         for node in nodes:
             if node.engine is not None:
                 self._simulation.stop(node)
@@ -209,7 +211,7 @@ class Copies:
         node, is_image, lasts = self._some(dice), dice.random() < 0.5, dice.random() * 4000
         if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
             return
-        self._note(serial, "clone", f"{node.me}, an image: {is_image}", lasts)
+        self._simulation.note_fault(serial, "clone", node.me, f", an image: {is_image}", lasts_ms=lasts)
         clone = self.start_clone(node, is_image=is_image)
 
         def end() -> None:
@@ -243,7 +245,7 @@ class Copies:
             return
         names = [name for name in node.files.names(DATA) if name.startswith("retired-")]
         if names and self.undo_wipe(node, names[int(roll * len(names))]):
-            self._note(serial, "undone_wipe", f"{node.me}, one of {len(names)} wipes")
+            self._simulation.note_fault(serial, "undone_wipe", node.me, f", one of {len(names)} wipes")
 
     def undo_wipe(self, node: SimNode, name: str) -> bool:
         """Stop a node, restore the retired data `name` unless that is refused, and start the
@@ -271,7 +273,7 @@ class Copies:
         node = leader if leader is not None and dice.random() < 0.5 else self._some(dice)
         lasts = self._simulation.config.election_timeout_max_ms * (1 + 2 * dice.random())
         node.paused_until = max(node.paused_until, self._simulation.now + lasts)
-        self._note(serial, "suspension", f"{node.me} for {lasts:.0f} ms", lasts)
+        self._simulation.note_fault(serial, "suspension", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     # -- operators ---------------------------------------------------------------------------------
 
@@ -400,10 +402,6 @@ class Copies:
     def _some(self, dice: random.Random) -> SimNode:
         nodes = self._simulation.nodes
         return nodes[NodeId(dice.randint(1, len(nodes)))]
-
-    def _note(self, serial: int, kind: str, detail: str, lasts_ms: float = 0.0) -> None:
-        self._simulation.chaos.note(serial, kind, detail, lasts_ms)
-        self._simulation.note(kind, detail)
 
 
 def _recovers(node: SimNode) -> bool:

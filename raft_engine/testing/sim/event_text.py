@@ -6,7 +6,6 @@ run.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 
 from raft_engine.core.commands import (
@@ -37,8 +36,10 @@ from raft_engine.core.events import (
 )
 from raft_engine.kv.commands import PUT, decode_command
 from raft_engine.kv.commands import Command as KvCommand
+from raft_engine.testing.sim.faults import Happened, Part
 from raft_engine.testing.sim.node import Booted, Died, MadeDurable, Notice, SimNode, Wiped
 from raft_engine.types.entry import Entry
+from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import (
     AppendRequest,
@@ -56,8 +57,6 @@ from raft_engine.types.messages import (
 from raft_engine.types.outcomes import BarrierOutcome, CommitOutcome, Outcome, ReadOutcome, Refusal, WriteOutcome
 from raft_engine.types.vote import Vote
 
-_PEER = re.compile(r"\bn(\d+)\.[0-9a-f]{6}")
-_DIRECTION = re.compile(r"\((\d+), (\d+)\)")
 _ENDS = {
     "killed": "its process is killed",
     "power": "its power is lost",
@@ -73,9 +72,15 @@ _WIPES = {
 }
 
 
-def plain(detail: str) -> str:
-    """Return a detail of the trace, with nodes by number and blocked directions as arrows."""
-    return _PEER.sub(r"node \1", _DIRECTION.sub(r"\1->\2", detail)).replace("[", "").replace("]", "")
+def fault(happened: Happened) -> str:
+    """Return a description of a fault, with nodes by number and blocked links as arrows."""
+    return f"{happened.kind.replace('_', ' ')}: {''.join(map(_part, happened.parts))}"
+
+
+def _part(part: Part) -> str:
+    if isinstance(part, list):
+        return ", ".join(f"{one[0]}->{one[1]}" if isinstance(one, tuple) else str(one) for one in part)
+    return f"node {part.node_id}" if isinstance(part, PeerId) else str(part)
 
 
 def message(sent: Message) -> str:

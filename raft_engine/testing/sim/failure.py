@@ -2,10 +2,14 @@
 
 Every check begins its message with the name of the guarantee that it tests ("log matching: …"). So
 two failures can be compared: a shorter run shows the same bug if it breaks the same guarantee.
+
+A check is any `assert` in a run, also one in a user's subclass of `Simulation` or in a user's state machine.
+Its message is all that arrives here, so this module, and no other, reads the text of a failed check.
 """
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Sequence
 from typing import Final
@@ -41,6 +45,7 @@ class SimulationFailed(AssertionError):
         promise: A key of `PROMISES`, or the place in the code that noticed the failure.
         meaning: The guarantee as a sentence.
         what: The message of the failed check.
+        seen: That message for a report: without the name of the guarantee, and with nodes by number.
         at_ms: The virtual time of the failure.
         phase: The phase of the run.
         happened: Every fault so far.
@@ -64,6 +69,7 @@ class SimulationFailed(AssertionError):
         self.promise = promise_of(error)
         self.meaning = meaning_of(error)
         self.what = str(error) or self.promise
+        self.seen = _plain(self.what.removeprefix(f"{self.promise}: "))
         self.at_ms = at_ms
         self.phase = phase
         self.happened = tuple(happened)
@@ -87,6 +93,11 @@ def meaning_of(error: Exception) -> str:
     promise = promise_of(error)
     frame = _raised_in(error)
     return PROMISES.get(promise) or ("" if frame is None else f"the code there: {frame.line}")
+
+
+def _plain(message: str) -> str:
+    numbered = re.sub(r"\bn(\d+)\.[0-9a-f]{6}", r"node \1", message)
+    return re.sub(r"\((\d+), (\d+)\)", r"\1->\2", numbered).replace("[", "").replace("]", "")
 
 
 def _raised_in(error: Exception) -> traceback.FrameSummary | None:

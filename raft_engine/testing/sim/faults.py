@@ -10,10 +10,12 @@ is why serials are stable.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Final, NamedTuple
+
+from raft_engine.types.ids import NodeId, PeerId
 
 KINDS: Final = (
     "drop",
@@ -187,13 +189,32 @@ class AllBut:
         return serial not in self.kept
 
 
+class Direction(NamedTuple):
+    """The way of a message that a fault has struck."""
+
+    sender: NodeId
+    receiver: NodeId
+
+    def __str__(self) -> str:
+        return f"{self.sender} to {self.receiver}"
+
+
+Part = str | PeerId | Direction | list[NodeId] | list[tuple[NodeId, NodeId]]
+"""A piece of a fault's description: words, a node, a message's way, several nodes, or blocked links."""
+
+
 class Happened(NamedTuple):
-    """One occurrence of a fault. `at`: virtual milliseconds."""
+    """One occurrence of a fault. `at` is in virtual milliseconds."""
 
     serial: int
     kind: str
     at: float
-    detail: str
+    parts: Sequence[Part]
+
+    @property
+    def detail(self) -> str:
+        """The description as the trace has it."""
+        return "".join(map(str, self.parts))
 
 
 class Chaos:
@@ -239,19 +260,19 @@ class Chaos:
         """Return the random numbers of one occurrence."""
         return self.stream(f"fault {serial}")
 
-    def strikes(self, slot: int, kind: str, detail: str) -> bool:
+    def strikes(self, slot: int, kind: str, *parts: Part) -> bool:
         """Record that a fault is due now. Return whether it happens."""
         serial = self.due(slot)
         if serial is None:
             return False
-        self.note(serial, kind, detail)
+        self.note(serial, kind, *parts)
         return True
 
-    def note(self, serial: int, kind: str, detail: str, lasts_ms: float = 0.0) -> None:
+    def note(self, serial: int, kind: str, *parts: Part, lasts_ms: float = 0.0) -> Happened:
         """Record that a fault has happened."""
-        now = self._clock()
-        self.happened.append(Happened(serial, kind, now, detail))
+        self.happened.append(Happened(serial, kind, self._clock(), parts))
         self.count(kind, lasts_ms)
+        return self.happened[-1]
 
     def count(self, kind: str, lasts_ms: float = 0.0) -> None:
         """Count a fault, and its pairs with other faults at the same time."""

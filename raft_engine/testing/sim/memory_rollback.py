@@ -68,8 +68,7 @@ def put_leader_back(
             if tries:
                 simulation.at(TRY_AGAIN_MS, lambda: put_back(tries - 1))
             return
-        simulation.chaos.note(serial, "resumed_memory", f"{node.me} forgets {lost} entries")
-        simulation.note("resumed_memory", f"{node.me} forgets {lost} entries")
+        simulation.note_fault(serial, "resumed_memory", node.me, f" forgets {lost} entries")
         simulation.stop(node)
         node.hold(image)
         simulation.record(node, Wiped("rolled_back", image.durable.last), [])

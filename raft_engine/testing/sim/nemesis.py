@@ -115,10 +115,6 @@ class Nemesis:
 
         simulation.at(times.expovariate(rate) * 1000, happen)
 
-    def _note(self, serial: int, kind: str, detail: str, lasts_ms: float = 0.0) -> None:
-        self._simulation.chaos.note(serial, kind, detail, lasts_ms)
-        self._simulation.note(kind, detail)
-
     def _some(self, dice: random.Random) -> SimNode:
         nodes = self._simulation.nodes
         return nodes[NodeId(dice.randint(1, len(nodes)))]
@@ -133,7 +129,7 @@ class Nemesis:
     def _crash(self, serial: int, dice: random.Random) -> None:
         node = self._some_or_leader(dice, 0.4)
         if node.engine is not None and not node.under_repair:
-            self._note(serial, "crash", f"{node.me}")
+            self._simulation.note_fault(serial, "crash", node.me)
             self._simulation.crash(node, power=False)
             self._simulation.at(dice.random() ** 2 * 1500, lambda: self._simulation.restart(node))
 
@@ -144,7 +140,7 @@ class Nemesis:
             struck = list(self._simulation.nodes.values())
         for node in struck:
             if node.engine is not None and not node.under_repair:
-                self._note(serial, "power_loss", f"{node.me}")
+                self._simulation.note_fault(serial, "power_loss", node.me)
                 self._simulation.crash(node, power=True)
                 self._simulation.at(dice.random() ** 2 * 1500, lambda node=node: self._simulation.restart(node))  # type: ignore[misc]
 
@@ -154,7 +150,7 @@ class Nemesis:
         if node.engine is None or node.under_repair:
             # The node is down, so it dies during its next start.
             calls = dice.randint(1, 60)
-        self._note(serial, "crash_at_disk_call", f"{node.me} in {calls} calls, power: {power}")
+        self._simulation.note_fault(serial, "crash_at_disk_call", node.me, f" in {calls} calls, power: {power}")
         node.die_at_call(calls, power=power)
 
     def ambush(self, node: SimNode) -> None:
@@ -176,7 +172,7 @@ class Nemesis:
 
         def strike() -> None:
             if node.start_number == start_number and node.engine is not None and not node.under_repair:
-                simulation.chaos.note(serial, "vote_ambush", f"{node.me}, power lost: {power < 0.7}")
+                simulation.chaos.note(serial, "vote_ambush", node.me, f", power lost: {power < 0.7}")
                 simulation.crash(node, power=power < 0.7)
                 simulation.at(back, lambda: simulation.restart(node))
 
@@ -185,12 +181,12 @@ class Nemesis:
     def _pause(self, serial: int, dice: random.Random) -> None:
         node, lasts = self._some_or_leader(dice, 0.3), dice.random() * 800
         node.paused_until = self._simulation.now + lasts
-        self._note(serial, "pause", f"{node.me} for {lasts:.0f} ms", lasts)
+        self._simulation.note_fault(serial, "pause", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     def _skew(self, serial: int, dice: random.Random) -> None:
         node, rate = self._some(dice), 1 + (2 * dice.random() - 1) * SKEW_MAX
         node.set_clock(rate)
-        self._note(serial, "clock_skew", f"{node.me} runs at {rate:.4f}", 1000.0)
+        self._simulation.note_fault(serial, "clock_skew", node.me, f" runs at {rate:.4f}", lasts_ms=1000.0)
 
     def _jump(self, serial: int, dice: random.Random) -> None:
         node, jump = self._some(dice), dice.random() ** 2 * JUMP_MS_MAX
@@ -200,7 +196,7 @@ class Nemesis:
         node.wall_jump_ms += wall
         if wall < 0:
             self._simulation.chaos.count("clock_back")
-        self._note(serial, "clock_jump", f"{node.me} by {jump:.0f} ms, its time of day by {wall:.0f} ms")
+        self._simulation.note_fault(serial, "clock_jump", node.me, f" by {jump:.0f} ms, its time of day by {wall:.0f} ms")
 
     def _starve(self, serial: int, dice: random.Random) -> None:
         """The rest of a process takes every descriptor that is free, for a while."""
@@ -209,7 +205,7 @@ class Nemesis:
         descriptors, until = node.descriptors, simulation.now + lasts
         if node.engine is None or descriptors is None:
             return
-        self._note(serial, "no_descriptors", f"{node.me} for {lasts:.0f} ms", lasts)
+        self._simulation.note_fault(serial, "no_descriptors", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
         def take() -> None:
             if simulation.now < until and not simulation.chaos.is_over:
@@ -226,7 +222,7 @@ class Nemesis:
     def _slow_disk(self, serial: int, dice: random.Random) -> None:
         node, lasts = self._some(dice), 300 + dice.random() * 2000
         node.slow_until = self._simulation.now + lasts
-        self._note(serial, "slow_disk", f"{node.me} for {lasts:.0f} ms", lasts)
+        self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     def _io_error(self, serial: int, dice: random.Random) -> None:
         self._break(serial, dice, "io_error", errno.EIO)
@@ -240,7 +236,7 @@ class Nemesis:
     def _break(self, serial: int, dice: random.Random, kind: str, number: int) -> None:
         node = self._some(dice)
         if node.engine is not None and not node.under_repair:
-            self._note(serial, kind, f"{node.me}")
+            self._simulation.note_fault(serial, kind, node.me)
             node.break_disk(number)
 
     def _rot(self, serial: int, dice: random.Random) -> None:
@@ -256,7 +252,7 @@ class Nemesis:
         assert offset < len(content)
         node.disk.flip(DATA / name[0], offset, 1 << dice.randrange(8))
         node.is_rotten = True
-        self._note(serial, "bit_rot", f"{node.me} {name[0]} byte {offset}")
+        self._simulation.note_fault(serial, "bit_rot", node.me, f" {name[0]} byte {offset}")
         self._simulation.at(dice.random() * 2000, lambda: self._strike_rotten(node))
 
     def _strike_rotten(self, node: SimNode) -> None:
@@ -303,7 +299,7 @@ class Nemesis:
             node.view = promised.copy()
             node.unreported.clear()
             node.unreported.extend(unreported)
-            self._note(serial, "rollback", f"{node.me} loses {lost} entries")
+            self._simulation.note_fault(serial, "rollback", node.me, f" loses {lost} entries")
             self._returns.begin(node, OLDER_COPY)
             self._simulation.record(node, Wiped("rolled_back", promised.last), [])
             self._simulation.boot(node)
@@ -353,7 +349,7 @@ class Nemesis:
         lasts, noticed = dice.random() * 1500, dice.random() < 0.5
         if not closed:
             return
-        self._note(serial, kind, f"{closed}", lasts)
+        self._simulation.note_fault(serial, kind, closed, lasts_ms=lasts)
         repair = simulation.network.close(closed)
 
         def end() -> None:
@@ -371,7 +367,7 @@ class Nemesis:
         node = self._some_or_leader(dice, 0.7)
         everywhere, both_sides = dice.random() < 0.7, dice.random() < 0.7
         others = [other for other in simulation.nodes.values() if other is not node and (everywhere or dice.random() < 0.5)]
-        self._note(serial, "reset", f"{node.me} and {[other.node_id for other in others]}")
+        self._simulation.note_fault(serial, "reset", node.me, " and ", [other.node_id for other in others])
         for other in others:
             other.feed(PeerLost(node.me, "connection reset"))
             if both_sides:
@@ -381,7 +377,7 @@ class Nemesis:
     def _slow_links(self, serial: int, dice: random.Random) -> None:
         one, lasts = self._some(dice).me.node_id, 200 + dice.random() * 1500
         self._simulation.network.slow(both_ways(one, self._simulation.nodes), self._simulation.now + lasts)
-        self._note(serial, "delay", f"node {one} for {lasts:.0f} ms", lasts)
+        self._simulation.note_fault(serial, "delay", f"node {one} for {lasts:.0f} ms", lasts_ms=lasts)
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -394,7 +390,7 @@ class Nemesis:
         if node.engine is None:
             return
         if roll < 0.6:
-            self._note(serial, "election", f"{node.me}, pre-vote: {pre_vote}")
+            self._simulation.note_fault(serial, "election", node.me, f", pre-vote: {pre_vote}")
             self._ask(node, lambda ticket: ElectRequested(ticket, pre_vote, 500.0))
         elif roll < 0.8:
             self._ask(node, lambda ticket: HeartbeatRequested(ticket, 500.0))
@@ -405,7 +401,7 @@ class Nemesis:
         node, to, is_cut = self._simulation.leader() or self._some(dice), self._some(dice).me.node_id, dice.random() < 0.3
         if node.engine is None or to == node.me.node_id:
             return
-        self._note(serial, "transfer", f"{node.me} to {to}")
+        self._simulation.note_fault(serial, "transfer", node.me, f" to {to}")
         self._ask(node, lambda ticket: TransferLeaderRequested(ticket, to, 500.0))
         if is_cut:  # the new leader is cut off at the same time
             self._simulation.at(700.0, self._simulation.network.close(both_ways(to, [node.me.node_id])))
@@ -419,7 +415,7 @@ class Nemesis:
             self._ask(node, lambda ticket: PurgeLogRequested(ticket, upto, strict, 500.0))
         else:
             self._ask(node, lambda ticket: SnapshotRequested(ticket, 500.0))
-        self._note(serial, "snapshot_and_purge", f"{node.me} purge: {is_purge}")
+        self._simulation.note_fault(serial, "snapshot_and_purge", node.me, f" purge: {is_purge}")
 
     # -- operators, at bad moments -----------------------------------------------------------------
 
@@ -431,7 +427,7 @@ class Nemesis:
         leader, node, worst = simulation.leader(), self._some(dice), dice.random() < 0.5
         if leader is None or node.engine is None or node is leader or not self._operators.all_healthy(leader):
             return
-        self._note(serial, "rejoin_planned", f"{node.me}")
+        self._simulation.note_fault(serial, "rejoin_planned", node.me)
         if not worst:
             self._operators.rejoin(node, leader, lambda: None, dice)
             return
@@ -460,13 +456,13 @@ class Nemesis:
         node = self._some(dice)
         leader = self._simulation.leader()
         if leader is not node and self._may_damage(node):
-            self._note(serial, "rejoin_blank", f"{node.me}")
+            self._simulation.note_fault(serial, "rejoin_blank", node.me)
             self._operators.lose(node, dice)
 
     def _change(self, serial: int, dice: random.Random) -> None:
         leader = self._simulation.leader()
         if leader is not None and self._operators.change(leader, dice):
-            self._note(serial, "membership_change", f"asked of {leader.me}", 500.0)
+            self._simulation.note_fault(serial, "membership_change", "asked of ", leader.me, lasts_ms=500.0)
 
     def _coup(self, serial: int, dice: random.Random) -> None:
         """Test leases: start an election when some nodes have heard from the leader more recently
@@ -479,7 +475,7 @@ class Nemesis:
         others = sorted(simulation.nodes.keys() - {leader.me.node_id})
         first, rival, handed_over = dice.choice(others), simulation.nodes[dice.choice(others)], dice.random() < 0.3
         repairs = [simulation.network.close(both_ways(leader.me.node_id, [first]))]
-        self._note(serial, "coup", f"{rival.me} against {leader.me}, node {first} is cut off first")
+        self._simulation.note_fault(serial, "coup", rival.me, " against ", leader.me, f", node {first} is cut off first")
 
         def cut_off() -> None:
             repairs.append(simulation.network.close(both_ways(leader.me.node_id, others)))
@@ -516,7 +512,7 @@ class Nemesis:
             one, other = other, one
         struck = self._some(dice) if dice.random() < 0.5 else one
         repair = simulation.network.close(both_ways(one.me.node_id, [other.me.node_id]))
-        self._note(serial, "contest", f"{one.me} and {other.me}, {struck.me} crashes")
+        self._simulation.note_fault(serial, "contest", one.me, " and ", other.me, ", ", struck.me, " crashes")
 
         def elect(node: SimNode) -> None:
             self._ask(node, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=0.0))

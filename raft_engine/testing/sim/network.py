@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 
-from raft_engine.testing.sim.faults import Chaos, Faults, link_slot
+from raft_engine.testing.sim.faults import Chaos, Direction, Faults, link_slot
 from raft_engine.types.ids import NodeId
 
 LATE_MS_MAX = 2000.0
@@ -45,15 +45,15 @@ class SimNetwork:
         if not self._chaos.is_over:
             roll = link.chance.random()
             if roll < faults.drop:
-                if self._chaos.strikes(link.slot, "drop", f"{sender} to {receiver}"):
+                if self._chaos.strikes(link.slot, "drop", Direction(sender, receiver)):
                     return
             elif roll < faults.drop + faults.double:
                 again = link.chance.random() * 2 * faults.delay_ms_max
-                if self._chaos.strikes(link.slot, "duplicate", f"{sender} to {receiver}"):
+                if self._chaos.strikes(link.slot, "duplicate", Direction(sender, receiver)):
                     self._at(again, arrive)
             elif roll < faults.drop + faults.double + faults.late:
                 late = link.chance.random() ** 2 * LATE_MS_MAX
-                if self._chaos.strikes(link.slot, "reorder", f"{sender} to {receiver}, {late:.0f} ms later"):
+                if self._chaos.strikes(link.slot, "reorder", Direction(sender, receiver), f", {late:.0f} ms later"):
                     delay += late
             if self._clock() < link.slow_until:
                 delay = 5 * delay + faults.delay_ms_max

@@ -15,7 +15,6 @@ are only counted.
 
 from __future__ import annotations
 
-import re
 import textwrap
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +23,7 @@ from typing import Final, NamedTuple
 from raft_engine.core.commands import Command, ReplicateEntries, SendMessage
 from raft_engine.core.events import ClientWritesRequested, LogIoFlushed, MessageReceived, ReadsRequested
 from raft_engine.testing.sim import event_text
-from raft_engine.testing.sim.faults import Happened, is_of_a_link
+from raft_engine.testing.sim.faults import Direction, Happened
 from raft_engine.testing.sim.node import Notice, SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.messages import AppendRequest, AppendResponse, Message
@@ -41,7 +40,6 @@ _LANE: Final = 8
 _ROLES: Final = {ServerState.LEADER: "L", ServerState.CANDIDATE: "C"}
 _SENT_AWAY: Final = {"answers: not_leader", "answers: no_leader"}
 _DOWN: Final = "."
-_ON_A_LINK = re.compile(r"(\d+) to (\d+)(.*)")
 _LOSSES: Final = {
     "drop": "fault: a message is lost",
     "duplicate": "fault: a message is doubled",
@@ -181,12 +179,12 @@ def chart(recorder: Recorder, nodes: Iterable[NodeId], happened: Iterable[Happen
 def _row_of(fault: Happened, steps: Sequence[Row]) -> Row:
     """Return a fault as a row, with the roles at that moment."""
     roles = next((row.roles for row in reversed(steps) if row.at_ms <= fault.at), steps[0].roles)
-    found = _ON_A_LINK.match(fault.detail) if is_of_a_link(fault.serial) else None
-    if found is not None:
-        source, target, rest = NodeId(int(found[1])), NodeId(int(found[2])), found[3].removeprefix(",")
-        text = _LOSSES.get(fault.kind, fault.kind) + (f",{rest}" if rest else "")
-        return Row(fault.at, target, text, roles, source, lost=fault.kind == "drop")
-    return Row(fault.at, None, f"fault: {fault.kind.replace('_', ' ')}: {event_text.plain(fault.detail)}", roles)
+    match fault.parts:
+        case [Direction(source, target), *rest]:
+            text = "".join(map(str, [_LOSSES.get(fault.kind, fault.kind), *rest]))
+            return Row(fault.at, target, text, roles, source, lost=fault.kind == "drop")
+        case _:
+            return Row(fault.at, None, f"fault: {event_text.fault(fault)}", roles)
 
 
 def _lines(row: Row, ids: Sequence[NodeId], lane: int, width: int) -> Iterator[str]:
