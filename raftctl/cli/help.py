@@ -6,13 +6,13 @@ has are on a page of their own (`raftctl help options`).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from raftctl.cli.exit_codes import EXIT_CODES
+from raftctl.cli.reference import without_notation
 from raftctl.command_table import (
     COMMANDS,
     PANELS,
@@ -31,10 +31,6 @@ from raftctl.errors import CtlError
 from raftctl.output.folding import folded
 from raftctl.session import Invocation
 
-_RANGE: Final = re.compile(r"\s*\[x>=\d+\]|x>=\d+; ")
-"""What Typer says of every id; it is no news that ids begin at 1."""
-_TYPE: Final = re.compile(r" <[^<>]+>$")
-"""What Typer adds to the name of an argument."""
 _ETCD_ONLY: Final = "On etcd:"
 """Begins the help of an option that has no effect on our own engine."""
 
@@ -252,7 +248,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         record = parameter.get_help_record(ctx)
         if record is None or (_is_common(parameter) and not _is_own_timeout(command, parameter)):
             continue
-        left, text = _TYPE.sub("", record[0]), record[1]
+        left, text = without_notation(record)
         if text.startswith(_ETCD_ONLY) and not is_for_etcd(ctx):
             continue
         if parameter.name in page.options:
@@ -262,7 +258,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
             text = f"{message}  [required]" if parameter.required else message
             for ours, theirs in page.metavars.items():
                 left = left.replace(ours, theirs)
-        sections["Arguments" if parameter.param_type_name == "argument" else "Options"].append((left, _RANGE.sub("", text)))
+        sections["Arguments" if parameter.param_type_name == "argument" else "Options"].append((left, text))
     for title, rows in sections.items():
         _write_section(formatter, title, rows)
 
