@@ -304,7 +304,7 @@ class EtcdRestore(Runbook):
             self._note_serving(run, clusters := self._clusters(run))
             if self.state.serves:
                 return "the restored cluster may have accepted writes"
-            if 2 * len(listening(self.params.members).keys() - clusters.keys()) <= len(self._nodes) or not again():
+            if len(listening(self.params.members).keys() - clusters.keys()) < majority(len(self._nodes)) or not again():
                 return None
 
     def _put_back(self, run: Run) -> None:
