@@ -26,15 +26,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, Self
 
 import httpx
 
+from tests.polling import DEADLINE_S, NotSoError, wait_until
 from tests.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
-DEADLINE_S = 120.0
-"""For anything that is awaited. Long, because it only matters when something is broken."""
 RAFT = {"election_timeout_min_ms": 3000, "election_timeout_max_ms": 6000, "heartbeat_interval_ms": 100}
 """Far calmer than the defaults: most tests rely on the same node leading from one line to the next,
 on a busy machine too.
@@ -57,23 +56,6 @@ main()
 """
 
 Json = dict[str, Any]
-T = TypeVar("T")
-
-
-class NotSoError(AssertionError):
-    """What a test waited for did not come to be."""
-
-
-def wait_until(attempt: Callable[[], T], what: str) -> T:
-    """Ask again and again until `attempt` returns something true; return that."""
-    end = time.monotonic() + DEADLINE_S
-    while True:
-        result = attempt()
-        if result:
-            return result
-        if time.monotonic() > end:
-            raise NotSoError(f"not within {DEADLINE_S:g} s: {what}")
-        time.sleep(0.02)
 
 
 def last_of(text: str) -> str:

@@ -33,7 +33,7 @@ from raft_engine.types.membership import NodeAddress
 from raftctl.actions.backup_file import BackupFile
 from raftctl.checks.recovery import choose, read_report
 from tests.kv.database_files import execute
-from tests.kv.entries import until
+from tests.polling import wait_until
 from tests.storage.golden.make_points import CLUSTER, opened
 
 GOLDEN = Path(__file__).parents[1] / "storage" / "golden" / "points"
@@ -100,7 +100,7 @@ def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, n
     path = copy_of(name)
     with closing(opened(path)) as node, closing(open_node_store(node)) as store:
         restore_node(node.log, node.snapshots, store)
-        until(lambda: store.verifies_absence)
+        wait_until(lambda: store.verifies_absence)
     assert started(path) == (applied, applied, last)
 
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import tempfile
-import time
 from pathlib import Path
 
-from raft_engine.kv.commands import Result, encode_delete, encode_operations, encode_put
+from raft_engine.kv.commands import Delete, Put, Result, encode_delete, encode_operations, encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
@@ -78,12 +77,12 @@ def contents(store: KeyValueStore) -> dict[bytes, tuple[bytes, int]]:
     return found
 
 
-def until(is_done) -> None:
-    """Wait for something that a thread of the store does."""
-    deadline = time.monotonic() + 60
-    while not is_done():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+def nth(index: int) -> Entry:
+    """The index-th entry of a log that puts, replaces, deletes and repeats."""
+    key = b"key%d" % (index % 20)
+    if index % 7 == 0:
+        return entry(index, encode_operations([Delete(key), Put(b"last", b"%d" % index)]))
+    return entry(index, encode_put(key, b"value%d" % index * 20, None, b"once%d" % (index // 2) if index % 3 == 0 else None))
 
 
 def digest(store: KeyValueStore) -> str:

@@ -15,7 +15,8 @@ from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.files import Files
 from tests.kv.database_files import alter, execute, without_checksums
-from tests.kv.entries import Log, digest, until
+from tests.kv.entries import Log, digest
+from tests.polling import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -59,7 +60,7 @@ def test_writes_between_all_steps_are_in_the_new_file(old, tmp_path, monkeypatch
 
     monkeypatch.setattr(conversion._Attempt, "_catch_up", write_and_catch_up)
     with converting(old[0]) as store, closing(DiskStore(tmp_path / "twin")) as twin:
-        until(lambda: store.verifies_absence)
+        wait_until(lambda: store.verifies_absence)
         for number, operations in enumerate([*steps, [Put(b"after", b"")]], 1):
             Log(twin).operate(*operations, idempotency_key=b"step%d" % number)
         Log(store).operate(Put(b"after", b""), idempotency_key=b"step%d" % (len(steps) + 1))
@@ -93,7 +94,7 @@ def test_a_crash_at_any_step_leaves_the_whole_state(old, tmp_path):
             self.look()
 
     with converting(directory, Watched()) as store:
-        until(lambda: store.verifies_absence)
+        wait_until(lambda: store.verifies_absence)
     formats = []
     for number, image in enumerate(images):
         (crashed := tmp_path / f"crashed{number}").mkdir()
@@ -114,14 +115,14 @@ def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
             return self.free
 
     with converting(old[0], files := Small()) as store:
-        until(lambda: store.alarms(1))
+        wait_until(lambda: store.alarms(1))
         [alarm] = store.alarms(1)
         assert (alarm.code, "0.1 MiB are free" in alarm.detail) == ("state_unchecked", True)
         assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
         with pytest.raises(SnapshotDeferred):
             store.hold_file()
         files.free = 10**9
-        until(lambda: store.verifies_absence)
+        wait_until(lambda: store.verifies_absence)
         assert (digest(store), store.alarms(1)) == (old[1], ())
 
 
@@ -135,7 +136,7 @@ def test_damage_gets_no_checksum(old, damage, message):
     else:
         execute(path, f"{'DELETE FROM items' if damage == 'row' else 'UPDATE items SET revision = 99'} WHERE rowid = 7")
     with converting(old[0]) as store:
-        until(lambda: store.damage)
+        wait_until(lambda: store.damage)
         assert message in store.damage
     assert names(old[0]) == ["state-1.db"]
 
@@ -151,5 +152,5 @@ def test_an_installed_snapshot_is_not_replaced_by_the_conversion(old, monkeypatc
 
     monkeypatch.setattr(conversion._Attempt, "_copy", copy_and_install)
     with converting(old[0]) as store:
-        until(lambda: store.verifies_absence and names(old[0]) == ["state-2.db"])
+        wait_until(lambda: store.verifies_absence and names(old[0]) == ["state-2.db"])
         assert digest(store) == digest(newer.store)

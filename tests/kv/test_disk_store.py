@@ -24,18 +24,15 @@ from hypothesis import strategies as st
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
 from raft_engine.kv import database, disk_store, listing
-from raft_engine.kv.commands import Applied, Delete, Put, encode_operations, encode_put
+from raft_engine.kv.commands import Applied, encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import REMEMBERED_MAX
 from raft_engine.management.store_reads import fetch
 from raft_engine.storage.files import Files
-from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.kv.database_files import execute
-from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry, new_store
-
-KEYS = 20
+from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry, new_store, nth
 
 
 @pytest.fixture(autouse=True)
@@ -58,14 +55,6 @@ def open_store(tmp_path):
     yield opener
     for store in opened:
         store.close()
-
-
-def nth(index: int) -> Entry:
-    """The index-th entry of a log that puts, replaces, deletes and repeats."""
-    key = b"key%d" % (index % KEYS)
-    if index % 7 == 0:
-        return entry(index, encode_operations([Delete(key), Put(b"last", b"%d" % index)]))
-    return entry(index, encode_put(key, b"value%d" % index * 20, None, b"once%d" % (index // 2) if index % 3 == 0 else None))
 
 
 def state_after(index: int) -> MemoryStore:
@@ -167,7 +156,7 @@ APPLY_FOREVER = """
 import sys
 from pathlib import Path
 from raft_engine.kv.disk_store import DiskStore
-from tests.kv.test_disk_store import nth
+from tests.kv.entries import nth
 store = DiskStore(Path(sys.argv[1]), write_after_s=float(sys.argv[2]))
 index = store.last_applied.index
 print(index, flush=True)

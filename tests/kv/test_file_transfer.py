@@ -18,7 +18,8 @@ from raft_engine.kv.file_transfer import check_database
 from raft_engine.storage.files import Files
 from raft_engine.types.log_id import LogId
 from tests.kv.database_files import execute
-from tests.kv.entries import Log, digest, until
+from tests.kv.entries import Log, digest
+from tests.polling import wait_until
 
 GOLDEN = Path(__file__).parents[1] / "storage" / "golden"
 
@@ -142,7 +143,7 @@ def test_a_held_file_keeps_its_state_while_the_store_goes_on(stores, tmp_path, b
     held.close()
     with pytest.raises(StorageError, match="was cancelled"):
         held.read(0, 1)
-    until(lambda: log.store.view_count == 0)
+    wait_until(lambda: log.store.view_count == 0)
     assert not list((tmp_path / "sm").glob("*.tmp"))
 
 
@@ -154,7 +155,7 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
     held = log.store.hold_file()
     size, first = held.size(), held.read(0, 30_000)
     fill(log, b"b")
-    until(lambda: log.store.view_count == 0)
+    wait_until(lambda: log.store.view_count == 0)
     log.store.make_durable()
     assert (tmp_path / "sm" / "state-1.db-wal").stat().st_size == 0
     assert held.read(0, 30_000) == first
@@ -171,7 +172,7 @@ def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkey
         size = held.size()
         monkeypatch.setattr(Files, "free_bytes", lambda *_: free_mib * 2**20)
         fill(log, b"b" * 8)
-        until(lambda: log.store.view_count == 0 and log.store._now.database.wal.size() == 0)
+        wait_until(lambda: log.store.view_count == 0 and log.store._now.database.wal.size() == 0)
         if is_sent:
             assert len(held.read(0, size)) == size
         else:
@@ -190,7 +191,7 @@ def test_another_reader_that_holds_the_write_ahead_log_is_an_alarm(stores, tmp_p
     fill(log, b"b")
     assert [alarm.code for alarm in log.store.alarms(1)] == ["wal_held"]
     other.close()
-    until(lambda: log.store.alarms(1) == ())
+    wait_until(lambda: log.store.alarms(1) == ())
 
 
 def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
@@ -200,7 +201,7 @@ def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path,
     fill(log, b"a")
     assert wal.stat().st_size > 50_000
     view.close()
-    until(lambda: wal.stat().st_size == 0)
+    wait_until(lambda: wal.stat().st_size == 0)
 
 
 @pytest.fixture

@@ -1,7 +1,14 @@
-"""The cluster of the damage campaign: its files, its processes and requests to them."""
+"""The cluster of the damage campaign: its files, its processes and requests to them.
+
+`tests/acceptance/cluster.py` starts a new interpreter for each node and command, as a user does. This
+cluster forks them from a process that has imported both programs (`programs.py`), for two reasons.
+Imports would take most of the CPU time of a round. And a forked child can change the engine before it
+runs: it makes the log segments small, and can take out one layer of the protection against damage.
+"""
 
 from __future__ import annotations
 
+import functools
 import http.client
 import itertools
 import json
@@ -11,7 +18,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.campaigns.damage.programs import DEADLINE_S, Program
+from tests.campaigns.damage.programs import Program
+from tests.polling import DEADLINE_S, wait_until
 from tests.ports import free_ports
 
 NAME = "orders"
@@ -47,14 +55,8 @@ class Reply(NamedTuple):
         return json.loads(self.body)
 
 
-def until(attempt, what: str, pause_max_s: float = 0.5):
-    """Call `attempt` until it returns something true, and return that."""
-    end, pause_s = time.monotonic() + DEADLINE_S, 0.08
-    while not (result := attempt()):
-        assert time.monotonic() < end, f"not within {DEADLINE_S:g} s: {what}"
-        time.sleep(pause_s)
-        pause_s = min(pause_max_s, pause_s * 1.5)
-    return result
+until = functools.partial(wait_until, pause_s=0.08, pause_max_s=0.5)
+"""Polls less and less often, because each poll costs the nodes CPU time."""
 
 
 class Node:

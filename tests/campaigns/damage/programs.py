@@ -15,8 +15,8 @@ import threading
 from pathlib import Path
 from unittest import mock
 
-DEADLINE_S = 120.0
-"""For anything that is awaited. It only matters when something is broken."""
+from tests.polling import DEADLINE_S
+
 SEGMENT_BYTES = 8192
 POLL_S = 0.35
 """The shortest pause between two polls of raftctl, which would otherwise take a third of the CPU time."""
