@@ -37,7 +37,7 @@ _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 
 class Role(enum.IntEnum):
-    """The role of a token. A higher role includes the permissions of the lower ones."""
+    """The role of a token. A higher role includes the permissions of the lower roles."""
 
     OPEN = 0
     """No token is required: for probes."""

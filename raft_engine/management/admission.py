@@ -24,27 +24,32 @@ from raft_engine.types.outcomes import RefusalCode
 
 CONNECTIONS_MAX: Final = 4096
 RESERVED_DESCRIPTORS: Final = 384
-"""Reserved for the node: 256 connections of peers (`transport.listener`), 64 files, 64 clients that
-are being refused."""
+"""The file descriptors that are reserved for the node: 256 for connections of peers
+(`transport.listener`), 64 for files, and 64 for clients that are being refused.
+"""
 RESERVED_PART_MAX: Final = 0.75
-"""If the limit is low, clients still get a quarter of it."""
+"""If the limit of open files is low, clients still get a quarter of that limit."""
 IDLE_S: Final = 10.0
-"""A connection that was unused for this long may be closed in favour of a new one."""
+"""A connection that was unused for this long may be closed in favour of a new connection."""
 SILENT_S: Final = 1.0
-"""The shorter time that applies if a connection has never sent a request, or if its address has too
-many connections.
+"""The shorter idle time that applies if a connection has never sent a request, or if its address
+has too many connections.
 """
 HOST_PART_MAX: Final = 0.25
-"""An address with more than this share of all connections has too many."""
+"""An address with more than this share of all connections counts as having too many connections."""
 BODIES_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Twice the limit of uncommitted writes (`max_uncommitted_bytes`)."""
+"""The limit for the total size of the request bodies in progress. It is twice the limit of
+uncommitted writes (`max_uncommitted_bytes`).
+"""
 UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
 """The limit for the total size of the replies that clients have not read."""
 _STALLED_BYTES: Final = 256 * 1024
 """The memory counted for a stalled client's pending requests, in addition to its unsent replies."""
 _CANDIDATES: Final = 256
 _LOOK_EVERY_S: Final = 0.1
-"""Checking thousands of connections takes milliseconds."""
+"""The interval between two searches for idle connections, because checking thousands of connections
+takes milliseconds.
+"""
 _WARN_EVERY_S: Final = 60.0
 
 _log = logging.getLogger(__name__)
@@ -62,12 +67,12 @@ class Client(Protocol):
 
     @property
     def is_silent(self) -> bool:
-        """Whether it has never sent anything."""
+        """Whether the client has never sent anything."""
 
     @property
     def idle_since(self) -> float:
-        """The time of its last reply on the event loop's clock; infinite while a request is in
-        progress.
+        """The time of the connection's last reply on the event loop's clock. It is infinite while a
+        request is in progress.
         """
 
     def close_idle(self) -> None: ...
@@ -110,8 +115,8 @@ class Admission:
         self._unsent_bytes -= self._stalled.pop(client, 0)
 
     def admit(self, client: Client, now: float) -> None:
-        """Accept `client`, which is among the open connections. If there are too many, close an
-        idle one.
+        """Accept `client`, which is already among the open connections. If there are too many
+        connections, close an idle connection.
 
         Raises:
             ProblemError: All connections are in use.

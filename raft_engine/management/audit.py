@@ -37,7 +37,9 @@ T = TypeVar("T")
 REFUSALS: Final = frozenset({"unauthorized", "forbidden", "too_many_attempts"})
 """The codes of refused clients."""
 WRITE_S: Final = 1.0
-"""The longest time that a change waits for its line. Repairing a disk that hangs may itself need a change."""
+"""The longest time that a change waits for its line to be written. The wait is limited because
+repairing a disk that hangs may itself need a change.
+"""
 COUNTING_S: Final = 60.0
 """The refusals of one address within this time share one line."""
 _ADDRESSES_MAX: Final = 1024
@@ -66,12 +68,12 @@ class AuditLog:
         self._in_order = asyncio.Lock()
         self._writing: set[asyncio.Task[Any]] = set()
         self._refused: dict[str, int] = {}
-        """By address: the refusals since its last line."""
+        """For each address, the refusals since the last line about that address."""
         self._last_refusal: dict[str, ProblemError] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
     async def begin(self, scope: Scope, caller: Caller, asked: object) -> Change:
-        """Write the line before a change. `asked`: the decoded body of the request."""
+        """Write the line before a change. `asked` is the decoded body of the request."""
         state = state_of(scope)
         fields = state.headers
         change = Change(secrets.token_hex(8), asyncio.get_running_loop().time())
@@ -155,7 +157,7 @@ class AuditLog:
         def read() -> list[dict[str, Any]]:
             found: list[dict[str, Any]] = []
             for line in self._file.newest_first():
-                with suppress(*UNREADABLE):  # a full disk may have cut it off
+                with suppress(*UNREADABLE):  # a full disk may have cut the line off
                     if b'"event":"refused"' not in line:
                         found.append(msgspec.json.decode(line, type=dict))
                 if len(found) > limit:

@@ -38,8 +38,8 @@ TRIED_MAX: Final = 8192
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """The client of a request. `by` says what identified it: `token`, `certificate`, or `nobody` if
-    the node has no tokens.
+    """The client of a request. `by` says what identified the client: `token`, `certificate`, or
+    `nobody` if the node has no tokens.
     """
 
     name: str = ""
@@ -65,7 +65,9 @@ class Authentication:
         self._guessing: OrderedDict[str, float] = OrderedDict()
         """For each network, the time at which all its wrong guesses are forgiven."""
         self._tried: OrderedDict[tuple[str, bytes], float] = OrderedDict()
-        """By address and digest of a token: until when it is remembered."""
+        """For each pair of an address and a token's digest, the time until which the pair is
+        remembered.
+        """
 
     def admit(
         self,
@@ -167,7 +169,7 @@ def _admit_certificate(security: Security, certificate: Certificate, needed: Rol
 
 
 def digest_of(authorization: bytes | None) -> bytes | None:
-    """Return the SHA-256 of the bearer token in the header; None: there is none."""
+    """Return the SHA-256 of the bearer token in the header, or None if the header has no bearer token."""
     scheme, _, token = (authorization or b"").partition(b" ")
     return hashlib.sha256(token.strip()).digest() if scheme.lower() == b"bearer" else None
 

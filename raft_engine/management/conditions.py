@@ -1,6 +1,7 @@
 """The headers If-Match and If-None-Match: `*`, one entity tag or a list of them, strong or weak.
 
-The tag of a key is its revision. A tag without quotes is also accepted, as users type it.
+The tag of a key is its revision. A tag without quotes is also accepted, because users type tags
+that way.
 Source: RFC 9110 8.8.3 and 13.1.
 """
 
@@ -53,7 +54,7 @@ class Preconditions(msgspec.Struct, frozen=True):
         return self.match(tag) and self.none_match(tag)
 
     def as_condition(self) -> Condition | None:
-        """Return the equivalent condition of a log entry; None: there is none."""
+        """Return the equivalent condition for a log entry, or None if there is no equivalent condition."""
         wanted, known = self.if_match, self.if_none_match
         if wanted is None and known is not None and known.is_any:
             return Condition(absent=True)
@@ -65,7 +66,7 @@ class Preconditions(msgspec.Struct, frozen=True):
 
 
 def read_preconditions(fields: Fields) -> Preconditions | None:
-    """Return the preconditions of a request; None: it has none.
+    """Return the preconditions of a request, or None if the request has no preconditions.
 
     Raises:
         ProblemError: One of the headers is not a list of tags.

@@ -90,7 +90,9 @@ class Context:
         return caller
 
     def why_revoked(self, scope: Scope) -> ProblemError | None:
-        """Return why a request that was admitted would be refused now; None: it would not."""
+        """Return why a request that was admitted earlier would be refused now, or None if it would
+        still be admitted.
+        """
         state = state_of(scope)
         if state.role is None:
             return None
@@ -162,8 +164,8 @@ class Context:
         return metrics.term, metrics.leader
 
     def etag(self) -> str:
-        """Return the tag of the current status, which changes with the engine's metrics and with
-        what the node adds to them.
+        """Return the tag of the current status. The tag changes with the engine's metrics, and with
+        the fields that the node adds to those metrics.
         """
         node, raft = self.node, self.node.raft
         alarms = [(alarm.code, alarm.node) for alarm in node.alarms]  # their texts may contain the time

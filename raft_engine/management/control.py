@@ -57,7 +57,9 @@ class NodeControl(Protocol):
 
     @property
     def cluster_id(self) -> str:
-        """Generated when the cluster is formed; empty while the node belongs to none."""
+        """The id that was generated when the cluster was formed. It is empty while the node belongs
+        to no cluster.
+        """
 
     @property
     def continues(self) -> Mapping[str, LogId]:
@@ -84,7 +86,9 @@ class NodeControl(Protocol):
 
     @property
     def bootstrap_state(self) -> BootstrapState:
-        """BLANK and PREPARED: `init` was not called yet, or did not complete."""
+        """How far the node is in forming its cluster. BLANK and PREPARED mean that `init` was not
+        called yet, or did not complete.
+        """
 
     @property
     def advertised(self) -> NodeAddress:
@@ -118,11 +122,11 @@ class NodeControl(Protocol):
 
     @property
     def fatal(self) -> str | None:
-        """Why the engine failed; None: it did not."""
+        """Why the engine failed, or None if it did not fail."""
 
     @property
     def fatal_code(self) -> str:
-        """The kind of that failure: `directory_gone` or `engine_failed`."""
+        """The kind of the engine's failure: `directory_gone` or `engine_failed`."""
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:

@@ -76,8 +76,8 @@ def expectation_of(body: schema.ExpectBody | None) -> Expectation:
 
 
 def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
-    """Return which expectation does not hold; None: all do. For actions that the engine does not
-    handle.
+    """Return the expectation that does not hold, or None if all expectations hold. This function
+    serves actions that the engine does not handle.
     """
     if expect.term is not None and expect.term != metrics.term:
         return f"expected term {expect.term}, but the term is {metrics.term}"
@@ -247,8 +247,8 @@ def _membership_body(metrics: RaftMetrics) -> schema.MembershipBody:
 
 
 def _incarnations(membership: Membership) -> dict[int, list[str]]:
-    """Return the incarnations in the configurations, by node id: two while a joint change replaces
-    one.
+    """Return the incarnations in the configurations, by node id. A node has two incarnations while
+    a joint change replaces its incarnation.
     """
     by_node: dict[int, list[str]] = {}
     named: list[dict[NodeId, Incarnation]] = [*membership.configs, membership.learners]

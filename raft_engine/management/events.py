@@ -43,7 +43,7 @@ class EventLog:
         self._count = 0
         self._news = asyncio.Event()
         self._watching: asyncio.Task[None] | None = None
-        # numbers of an earlier process are invalid here
+        # The event numbers of an earlier process are invalid in this process.
         self._era = f"{context.node.incarnation[:8]}-{context.node.boot_count}"
 
     async def listen(self, last_id: str | None) -> AsyncIterator[bytes]:
@@ -69,7 +69,9 @@ class EventLog:
             yield b": nothing new\n\n"
 
     def _number(self, last_id: str | None) -> int | None:
-        """Return the number of an event of this process; None: it belongs to another one."""
+        """Return the number of an event of this process, or None if the event belongs to another
+        process.
+        """
         era, _, number = (last_id or "").rpartition("-")
         return int(number) if era == self._era and number.isdecimal() and int(number) <= self._count else None
 

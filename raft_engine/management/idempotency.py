@@ -28,8 +28,8 @@ class Replays:
         self._replies: OrderedDict[bytes, tuple[bytes, Reply]] = OrderedDict()
 
     def begin(self, key: bytes, *what: bytes) -> Reply | None:
-        """Return the first reply if this request was answered before. Otherwise it counts as in
-        progress until `end`.
+        """Return the first reply if this request was answered before. Otherwise the request counts
+        as in progress until `end`.
 
         Args:
             what: Everything that distinguishes this request from others.
@@ -58,7 +58,9 @@ class Replays:
         return reply._replace(headers=(*reply.headers, _REPLAYED))
 
     def end(self, key: bytes, reply: Reply | None) -> None:
-        """End a request. A successful `reply` is kept; None: the request failed."""
+        """End a request, and keep its `reply` if the request succeeded. `reply` is None if the
+        request failed.
+        """
         fingerprint = self._running.pop(key)
         if reply is None or reply.status >= 300:
             return

@@ -2,7 +2,7 @@
 
 The backup is created in the background, so the request may time out first. The client then finds
 the backup by its id. A backup is kept until it has been unused for a while, or its engine stops. A
-new backup replaces the old one as soon as the old one is not being read.
+new backup replaces the old backup as soon as the old backup is not being read.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from raft_engine.management.problems import ProblemError
 KEPT_S: Final = 600.0
 """How long a backup is kept after the last request for it."""
 RESUMED_WITHIN_S: Final = 30.0
-"""An interrupted download can be resumed within this time, before a new backup may replace this
-one."""
+"""An interrupted download can be resumed within this time. Only afterwards may a new backup replace
+the interrupted backup.
+"""
 
 Make = Callable[[str], Coroutine[None, None, Backup | BackupStream]]
 """Creates a backup with this id."""
@@ -50,17 +51,19 @@ class KeptBackup:
 
     @property
     def has_failed(self) -> bool:
-        """Whether its creation failed; `ready` raises the reason."""
+        """Whether the creation of the backup failed. `ready` raises the reason."""
         return self._making.done() and not self._making.cancelled() and self._making.exception() is not None
 
     @property
     def is_over(self) -> bool:
-        """Whether it can no longer be read."""
+        """Whether the backup can no longer be read."""
         return self._making.done() and (self._making.cancelled() or self.has_failed or self._making.result().is_closed)
 
     @property
     def idle_s(self) -> float:
-        """The time since the last request for it; 0 while it is created or read."""
+        """The time since the last request for the backup, or 0 while the backup is being created or
+        read.
+        """
         is_used = self._readers or not self._making.done()
         return 0.0 if is_used else asyncio.get_running_loop().time() - self._used_at
 
@@ -105,7 +108,7 @@ class KeptBackup:
     def _made(self, making: asyncio.Task[Backup | BackupStream]) -> None:
         self._touch()
         if not making.cancelled():
-            # `ready` reports the error; this prevents a warning if it is never called
+            # `ready` reports the error. This line prevents a warning if `ready` is never called.
             making.exception()
 
 
@@ -141,7 +144,11 @@ class KeptBackups:
         return kept
 
     def find(self, backup_id: str) -> KeptBackup:
-        """Return the backup with this id, or raise the ProblemError `backup_not_found`."""
+        """Return the backup with this id.
+
+        Raises:
+            ProblemError: There is no such backup (`backup_not_found`).
+        """
         kept = self._kept
         if kept is None or kept.id != backup_id or (kept.is_over and not kept.has_failed):
             raise ProblemError(

@@ -21,7 +21,7 @@ class Recent:
         """The oldest first."""
 
     def is_new(self, what: str) -> bool:
-        """Return whether this is to be logged."""
+        """Return whether the message `what` is new, and so should be logged."""
         now = self._now()
         while self._until and next(iter(self._until.values())) <= now:
             del self._until[next(iter(self._until))]

@@ -1,7 +1,7 @@
 """A logging handler that never waits for the reader of the log.
 
 `logging.handlers.QueueHandler` limits the number of records instead of their size, drops the newest
-ones, and its listener cannot be stopped while it is blocked.
+records, and its listener cannot be stopped while it is blocked.
 """
 
 from __future__ import annotations

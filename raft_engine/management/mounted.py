@@ -24,7 +24,7 @@ class MountedApp:
 
     Args:
         home: The event loop of the engine, on which the endpoint runs.
-        is_open: Whether clients of other machines may use it without a token.
+        is_open: Whether clients of other machines may use the endpoint without a token.
     """
 
     def __init__(self, app: ManagementApp, home: Home, *, is_open: bool) -> None:

@@ -50,7 +50,7 @@ class Row(NamedTuple):
 
     Attributes:
         retry_after_s: When to repeat the request, or None if waiting does not help.
-        hint: The hint for an error that has none.
+        hint: The hint for an error that has no hint of its own.
         present_code: For a deprecated code, the current code with the same meaning.
     """
 
@@ -153,7 +153,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
 
 
 class ProblemError(RaftError):
-    """A refusal by the endpoint itself, or one with a text of its own."""
+    """A refusal by the endpoint itself, or a refusal that needs a text of its own."""
 
     def __init__(
         self,
@@ -201,7 +201,7 @@ def left_unanswered(method: str) -> ProblemError:
 
 
 def as_problem(error: Exception) -> ProblemError:
-    """Return the problem for an exception. An unexpected one is logged and reported as
+    """Return the problem for an exception. An unexpected exception is logged and reported as
     `internal`.
     """
     match error:
@@ -279,7 +279,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
 
 
 def _usual_hint(code: str, leader: schema.LeaderBody | None) -> str:
-    """Return the hint for an error that has none."""
+    """Return the hint for an error that has no hint of its own."""
     if code == RefusalCode.NOT_LEADER and leader is not None and leader.management:
         return (
             f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a write request is redirected there"

@@ -1,5 +1,5 @@
-"""Decides whether a node is ready: it can serve requests, and has caught up since it was last
-unable to.
+"""Decides whether a node is ready. A ready node can serve requests, and has caught up since it was
+last unable to serve them.
 
 A follower's own commit index does not show how far the follower is behind. A linearizable read does
 show that, because the read completes when the node has applied everything that the leader had
@@ -21,7 +21,9 @@ from raft_engine.types.outcomes import Outcome, ReadOutcome
 PROBE_WAIT_S: Final = 0.5
 """How long a probe waits for the read: half the default timeout of Kubernetes."""
 _CATCH_UP_MS: Final = 3_600_000.0
-"""The read outlasts the probes, so that its index stays the same under load."""
+"""How long the read may take. The read outlasts the probes, so that its index stays the same under
+load.
+"""
 
 
 class Readiness:
@@ -31,11 +33,11 @@ class Readiness:
         self._node = node
         self._engine_starts = node.engine_starts
         self._read: asyncio.Future[bool] | None = None
-        """Its result is whether the node has caught up."""
+        """The read in progress. Its result says whether the node has caught up."""
         self._ticket: Ticket | None = None
 
     async def why_not_ready(self) -> str | None:
-        """Return why the node is not ready; None: it is."""
+        """Return why the node is not ready, or None if it is ready."""
         node = self._node
         reason = _why_not_serving(node)
         if reason is not None or node.raft is None:

@@ -74,7 +74,7 @@ class Reply(NamedTuple):
 
 
 class Fields(msgspec.Struct):
-    """The request headers that this endpoint uses; None: not sent."""
+    """The request headers that this endpoint uses. A field is None if the header was not sent."""
 
     host: bytes | None = None
     origin: bytes | None = None
@@ -203,7 +203,7 @@ def unescape(value: bytes, where: str) -> bytes:
     """Return URL-escaped bytes without their escapes.
 
     Raises:
-        ProblemError: A % without two hex digits.
+        ProblemError: A % is not followed by two hex digits.
     """
     if b"%" not in value:
         return value
@@ -338,7 +338,9 @@ def _too_large(bytes_max: int) -> ProblemError:
 
 
 def media_type(fields: Fields) -> bytes:
-    """Return the media type of the body in lower case, without parameters; empty: not specified."""
+    """Return the media type of the body in lower case and without parameters. The result is empty
+    if the request specifies no media type.
+    """
     return (fields.content_type or b"").partition(b";")[0].strip().lower()
 
 
@@ -346,7 +348,8 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
     """Return a JSON body. A missing body means `{}`, as some actions need no parameters.
 
     Raises:
-        ProblemError: Another content type, not JSON, an unknown field, a wrong type or value.
+        ProblemError: The body has another content type or is not JSON, or a field is unknown or has
+            a wrong type or value.
     """
     if body or fields.content_type is not None:
         found = media_type(fields)
@@ -369,8 +372,8 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
 
 
 def _plain_json(body: bytes) -> bytes:
-    """Return a body without the additions of PowerShell and `base64 FILE`: in UTF-8 without a
-    byte-order mark, and base64 without line breaks.
+    """Return a body without the additions of PowerShell and `base64 FILE`. The result is UTF-8
+    without a byte-order mark, and its base64 has no line breaks.
     """
     try:
         text = decode(body, "the body")
@@ -410,7 +413,7 @@ async def send_reply(send: Send, reply: Reply, standing: HeaderList) -> None:
     headers = [*standing, *reply.headers]
     if reply.status not in {204, 304}:
         headers.append((b"content-type", reply.content_type))
-        if reply.stream is None:  # of a stream only the headers are sent here, for HEAD
+        if reply.stream is None:  # for a stream, only the headers are sent here, to answer HEAD
             headers.append((b"content-length", b"%d" % len(reply.body)))
     await send({"type": "http.response.start", "status": reply.status, "headers": headers})
     await send({"type": "http.response.body", "body": reply.body})

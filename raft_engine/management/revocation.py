@@ -27,8 +27,8 @@ CHANGE_GRACE_S: Final = DEFAULT_WAIT_S
 class OpenRequests:
     """The requests whose reply has not begun, or is a stream.
 
-    It sets `revoked` in the state of a request that it cancels, and `answering` to
-    the task that replies in place of a change's handler.
+    When this class cancels a request, it sets `revoked` in the request's state. For a change, it
+    sets `answering` to the task that replies in place of a change's handler.
     """
 
     def __init__(self, context: Context, refuse: Callable[[Scope, Send, ProblemError], Coroutine[Any, Any, None]]) -> None:

@@ -46,8 +46,8 @@ def _lock(store: KeyValueStore) -> Holder | None:
 
 
 async def last_backup(store: KeyValueStore, cluster_id: str) -> float | None:
-    """Return when the last recorded backup of this cluster was taken, in seconds since 1970; None:
-    there is no record.
+    """Return when the last recorded backup of this cluster was taken, in seconds since 1970. Return
+    None if there is no record.
     """
     try:
         item = await ask(store, lambda: store.get(RECORD_KEY))
@@ -93,7 +93,7 @@ def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
 
 
 async def fetch(store: KeyValueStore, key: bytes) -> None:
-    """Load an item into memory for the next `store.get`, if that might wait for a disk."""
+    """Load an item into memory for the next `store.get`, if that call might otherwise wait for a disk."""
     if store.is_slow and not store.is_cached(key):
         with contextlib.suppress(Exception):  # the next read reports the error
             await asyncio.to_thread(store.get, key)

@@ -24,16 +24,21 @@ from raft_engine.management.request_response import DEFAULT_WAIT_S
 REQUEST_ARRIVES_WITHIN_S: Final = 30.0
 SWEEP_INTERVAL_S: Final = 0.25
 SLOTS_MAX: Final = 256
-"""The maximum number of plain requests in progress on one connection; further ones stay in its
-socket."""
+"""The maximum number of plain requests in progress on one connection; further requests stay in the
+socket.
+"""
 KEEP_ALIVE_S: Final = 75
-"""nginx's default: a tool that sends a request every minute can reuse its connection."""
+"""How long an idle connection stays open. The value is nginx's default, so a tool that sends a
+request every minute can reuse its connection.
+"""
 HALF_CLOSED_S: Final = 5.0
 """How long a half-closed connection stays open: the client may be gone, or be reading the reply."""
 
 
 class _Flow(FlowControl):
-    """Keeps reading paused while data is held. uvicorn resumes it for each request and reply."""
+    """Keeps reading paused while data is held, although uvicorn resumes reading for each request
+    and reply.
+    """
 
     is_held = False
 
@@ -75,7 +80,9 @@ class Connection(ParsingConnection):
         self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
         self._slots_max = SLOTS_MAX
-        """0 while the client does not read its replies."""
+        """The most plain requests in progress. The limit is 0 while the client does not read its
+        replies.
+        """
         self._partial = b""
         """The beginning of an incomplete fast-path request."""
         self._held: bytearray | None = None
@@ -94,7 +101,8 @@ class Connection(ParsingConnection):
             self._admission.admit(self, self.begun)
         except ProblemError as problem:
             self.refuse(problem)
-            # closed at once, without waiting for further data, as its descriptor is needed
+            # Close at once, without waiting for further data, because the connection's descriptor
+            # is needed.
             self.socket.close()
 
     # -- interface for `admission` -----------------------------------------------------------------
@@ -169,7 +177,7 @@ class Connection(ParsingConnection):
         """Keep data until earlier replies are sent, and read no more."""
         if data:
             self._held = bytearray(data)
-            self.begun = NEVER  # it is not the client who is late
+            self.begun = NEVER  # the delay is not the client's fault, so it must not time out
             self.flow.is_held = True
             self.flow.pause_reading()
 

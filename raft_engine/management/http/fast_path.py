@@ -6,7 +6,7 @@ throughput.
 
 **Why the simple answer fails.** ASGI needs a parser object, a task, a future and a timer for each
 request. A protocol class that works on the bytes is several times as fast. But a second HTTP parser
-could disagree with the first one, or with a proxy.
+could disagree with the first parser, or with a proxy.
 
 **Design.** A header block that was parsed once is recognised by its bytes. Three rules keep the two
 paths equal:
@@ -62,7 +62,8 @@ HEAD_BYTES_MAX: Final = 8 * 1024
 """Longer heads go to the parser. A key of 1,024 bytes fits with every byte escaped."""
 BODY_BYTES_MAX: Final = 64 * 1024
 """Larger values go to the parser, which collects them in pieces; the time of parsing does not
-matter for them."""
+matter for such values.
+"""
 QUEUED_VALUE_BYTES_MAX: Final = 4 * 1024
 """A larger value is copied into a reply only when that reply can be sent. So the replies to 256
 requests take no more memory than the one reply that the parser holds.
@@ -80,7 +81,7 @@ _KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123
 """The characters of a path segment (RFC 3986 3.3), and the slash; no question mark."""
 _PUT_DONE: Final[Any] = ("PUT", ITEM, 200)
 _GET_DONE: Final[Any] = ("GET", ITEM, 200)
-"""With the type of a tuple, mypyc would build these anew for each use."""
+"""These constants are typed `Any`. With the type of a tuple, mypyc would build them again for each use."""
 _FOUND: Final = (
     b'%%bx-raft-applied: %%d\r\netag: "%%d"\r\ncontent-type: %b\r\ncontent-length: %%d\r\n\r\n%%b' % OCTETS.encode()
 )
@@ -105,8 +106,9 @@ _PLAIN: Final = {
     b"sec-fetch-mode",
     b"x-raft-cluster",
 }
-"""The headers that a plain request may have. Those without effect here are ignored, and so is every
-Upgrade (RFC 9110 7.8)."""
+"""The headers that a plain request may have. Headers that have no effect here are ignored, and so
+is every Upgrade header (RFC 9110 7.8).
+"""
 _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 """The accepted values of the Connection header."""
 
@@ -144,8 +146,8 @@ MORE: Final = Request(b"", None, b"", 0)
 
 
 class FastPath:
-    """The state shared by all connections of one endpoint. `default_headers` are uvicorn's: the
-    date, which it updates.
+    """The state shared by all connections of one endpoint. `default_headers` are uvicorn's headers,
+    which hold the date that uvicorn keeps up to date.
     """
 
     def __init__(self, context: Context, default_headers: Callable[[], HeaderList], now: Callable[[], float]) -> None:
@@ -205,8 +207,8 @@ class FastPath:
         return Request(key, data[body_at:end], b"", end) if len(data) >= end else MORE
 
     def _checked(self, head: Head | None, client: str) -> Head | None:
-        """Return the header block if it may be used now, by this client; None: the request must go
-        to the parser.
+        """Return the header block if this client may use it now, or None if the request must go to
+        the parser.
         """
         if head is None or (head.token and not self.context.authentication.was_tried(client, head.token)):
             return None
@@ -222,7 +224,7 @@ class FastPath:
         )
 
     def _new_head(self, block: bytes) -> Head | None:
-        """Parse an unknown header block, and store it if it is a plain one."""
+        """Parse an unknown header block, and store the block if it is plain."""
         security = self.context.node.security
         if security is not self.security:
             self.security = security
@@ -249,7 +251,9 @@ class FastPath:
             return self.problem("PUT", problem)
 
     def _front_of_written(self, result: Applied, digits: int) -> bytes:
-        """Return the reply up to the index, which has `digits`. The writes of a batch share it."""
+        """Return the part of the reply before the index, for an index with `digits` digits. The
+        writes of a batch share this part.
+        """
         applied = self.context.node.store.last_applied
         if applied is not self._written_at or result.term != self._written_term or digits != self._written_digits:
             body = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
@@ -453,7 +457,7 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
 
 
 def _key(target: bytes) -> bytes | None:
-    """Return the key in the rest of a path; None: the path is not a plain one."""
+    """Return the key in the rest of a path, or None if the path is not plain."""
     if target.translate(None, _KEY_LETTERS):
         return None
     if b"%" in target:
@@ -465,7 +469,7 @@ def _key(target: bytes) -> bytes | None:
 
 
 def _read_head(block: bytes, security: Security) -> Head | None:
-    """Return the parsed header block; None: it is not a plain one."""
+    """Return the parsed header block, or None if the block is not plain."""
     headers: HeaderList = []
     for line in block.split(b"\r\n")[:-1]:
         match = _HEADER.fullmatch(line)

@@ -17,8 +17,8 @@ LINGER_S: Final = 5.0
 
 
 class LingeringTransport(asyncio.Transport):
-    """A client's socket. `is_sending` returns whether more of a request may follow, `now` the time
-    of the event loop.
+    """A client's socket. The function `is_sending` returns whether more of a request may follow,
+    and the function `now` returns the time of the event loop.
     """
 
     def __init__(self, socket: asyncio.Transport, is_sending: Callable[[], bool], now: Callable[[], float]) -> None:
@@ -51,8 +51,8 @@ class LingeringTransport(asyncio.Transport):
             self._socket.close()
 
     def release(self) -> None:
-        """Drop the reference to the closed connection. It forms a cycle, and the garbage collector
-        hardly ever runs in a node.
+        """Drop the reference to the closed connection. The reference forms a cycle, and the garbage
+        collector hardly ever runs in a node.
         """
         self._is_sending = _is_over
 

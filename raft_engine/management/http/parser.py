@@ -1,8 +1,9 @@
-"""Extends uvicorn's parser to follow RFC 9110 and 9112 where it does not.
+"""Extends uvicorn's parser to follow RFC 9110 and 9112 in the places where uvicorn does not.
 
-- An Upgrade is ignored, and the request handled as an ordinary one; trailers do not count as
+- An Upgrade is ignored, and the request is handled as an ordinary request. Trailers do not count as
   headers.
-- Headers have a size limit, and pipelined requests are parsed only as earlier ones are answered.
+- Headers have a size limit, and pipelined requests are parsed only as earlier requests are
+  answered.
 - Invalid requests get a reply, after the replies to earlier requests.
 - A complete URL in the request line determines the host; HTTP/1.0 has neither chunks nor interim
   replies.
@@ -27,15 +28,18 @@ from raft_engine.management.request_response import HeaderList
 from raft_engine.management.request_state import STATE_KEY, RequestState
 
 HEADER_BYTES_MAX: Final = 32 * 1024
-"""Twice what nginx and Apache accept for a request line and a field; a key of 1,024 bytes fits
-escaped."""
+"""The size limit of a request's head. It is twice what nginx and Apache accept for a request line
+and a field. A key of 1,024 bytes fits with every byte escaped.
+"""
 HEADER_COUNT_MAX: Final = 100
 _UNFINISHED_BYTES_MAX: Final = HEADER_BYTES_MAX + 1024
-"""The same with separators, for input that httptools collects or skips without reporting it."""
+"""`HEADER_BYTES_MAX` plus space for separators. This limit applies to input that httptools collects
+or skips without reporting it.
+"""
 PIECE_BYTES: Final = 4096
 """Limits are checked after each piece. One piece has at most 230 requests."""
 BODY_PROGRESS_BYTES: Final = 1024 * 1024
-"""Each further piece of a body of this size may take as long as a whole request."""
+"""Each time this many further bytes of a body have arrived, the time limit of the request starts again."""
 NEVER: Final = float("inf")
 
 
@@ -52,8 +56,8 @@ class ParsingConnection(HttpToolsProtocol):
     """One client connection.
 
     Attributes:
-        begun: Since when the rest of a request is awaited.
-        idle_from: Since when no request is in progress.
+        begun: The time since which the server has waited for the rest of a request.
+        idle_from: The time since which no request has been in progress.
     """
 
     def __init__(self, **kwargs: Any) -> None:
@@ -75,7 +79,7 @@ class ParsingConnection(HttpToolsProtocol):
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""
         self._last_reply = b""
-        """The reply to an invalid request, while earlier ones are being answered."""
+        """The reply to an invalid request, which is held while earlier requests are being answered."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self.socket = transport
@@ -119,11 +123,11 @@ class ParsingConnection(HttpToolsProtocol):
         return int(declared) - self._body_bytes if 0 < len(declared) < 20 else 0  # httptools has checked the digits
 
     def _feed(self, data: bytes) -> None:
-        """Pass data to the parser. It stops after the headers of a request with an Upgrade, and
-        ignores the body.
+        """Pass data to the parser. The parser stops after the headers of a request with an Upgrade,
+        and ignores the body.
 
         The endpoint ignores every Upgrade (RFC 9110 7.8). Such a request is parsed again without
-        it, including the body.
+        the Upgrade header, including the body.
         """
         while True:
             try:
@@ -181,7 +185,9 @@ class ParsingConnection(HttpToolsProtocol):
             self._stop(_headers_too_large())
 
     def _stop(self, fault: ProblemError) -> None:
-        """Stop the parser. `_feed` receives an exception of the parser instead of this one."""
+        """Stop the parser. `_feed` then receives an exception of the parser, not the exception that
+        is raised here.
+        """
         self._fault = fault
         raise fault
 
@@ -197,7 +203,7 @@ class ParsingConnection(HttpToolsProtocol):
         super().on_headers_complete()
         self._is_in_headers = False
         self._unfinished_bytes = 0
-        self.cycle.__class__ = Cycle  # its task has not started yet
+        self.cycle.__class__ = Cycle  # the cycle's task has not started yet
 
     def _read_target(self) -> None:
         """Use the host of a complete URL, as sent to proxies, instead of the header (RFC 9112
@@ -228,7 +234,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.begun = NEVER
         self.is_parsing = False
         self._unfinished_bytes = 0
-        if self.cycle.response_complete:  # it was refused before its body arrived
+        if self.cycle.response_complete:  # the request was refused before its body arrived
             self.idle_from = self.loop.time()
         super().on_message_complete()
 
@@ -256,7 +262,7 @@ class ParsingConnection(HttpToolsProtocol):
             waiting = [queued for queued in self.pipeline if queued[0] is cycle]
             if waiting:
                 self.pipeline.remove(waiting[0])
-            elif cycle.response_started:  # it was refused already, without its body
+            elif cycle.response_started:  # the request was already refused, without its body
                 cycle.keep_alive = False
                 if cycle.response_complete:
                     self.transport.close()

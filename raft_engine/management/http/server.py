@@ -33,8 +33,8 @@ GRACE_S = 2
 503."""
 LAST_WORD_S = 1
 OPENING_S = 10.0
-"""How long a client may keep the endpoint waiting before and in its TLS handshake. A busy program
-with hundreds of connections takes seconds.
+"""How long a client may keep the endpoint waiting before and during its TLS handshake. A busy
+client program with hundreds of connections needs seconds.
 """
 
 

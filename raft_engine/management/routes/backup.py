@@ -145,7 +145,7 @@ async def new_cluster(call: Call) -> Reply:
 
 
 def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
-    """Return whether this part begins or completes a backup, which may have thousands."""
+    """Return whether this part begins or completes a backup. A backup may have thousands of parts."""
     return body.offset == 0 or body.offset + len(body.data) == body.size_bytes
 
 

@@ -1,6 +1,6 @@
 """Routes for processes that use a replicated class without being members: `raft_engine.connect`.
 
-Like the keys of the store, these are data, so the audit log has only their refusals.
+Like the keys of the store, these calls are data, so the audit log has only their refusals.
 """
 
 from __future__ import annotations
@@ -21,10 +21,12 @@ from raft_engine.management.schema import Mutation, Problem
 from raft_engine.types import reply as outcome
 
 BODY_BYTES_MAX: Final = outcome.CALL_BYTES_MAX * 4 // 3 + 4096
-"""A call in base64, and the other fields."""
+"""The size limit of a body, which holds a call in base64 and the other fields."""
 WATCH_MS_MAX: Final = 30_000
 _Version = Annotated[int, Meta(ge=1, le=4)]
-"""A member refuses a version that it cannot read as `malformed`, and the client sends an earlier one."""
+"""The version of a call's encoding. A member refuses a version that it cannot read as `malformed`,
+and the client then sends an earlier version.
+"""
 _ANY_CALL: Final = (
     "rejected",
     "unknown_call",

@@ -150,7 +150,7 @@ def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: C
 
 def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
     """Return the nodes that any leader has fenced, or that the leader of the latest term cannot
-    reach. They cannot acknowledge writes.
+    reach. These nodes cannot acknowledge writes.
     """
     leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
     latest = max((status.term for status in leaders), default=0)

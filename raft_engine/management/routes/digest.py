@@ -39,7 +39,7 @@ async def digest(call: Call) -> Reply:
         asked = await asyncio.to_thread(store.digest_view) if store.views_in_thread else store.digest_view()
     else:
         index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
-        # requested before the entry is applied, so that no newer mark is computed first
+        # Request the digest before the entry is applied, so that no newer mark is computed first.
         store.digest_at(index)
         if not await context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
             detail = f"this node has applied the log up to entry {store.last_applied.index}, not yet {index}"

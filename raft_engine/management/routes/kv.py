@@ -77,8 +77,9 @@ _COLLECTION_PATH: Final = COLLECTION.encode()
 _ITEM_PREFIX: Final = _COLLECTION_PATH + b"/"
 
 OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
-"""For POST /v1/kv: a few values of maximum size, or the maximum number of operations with values of
-usual size."""
+"""The size limit of a body for POST /v1/kv. It allows a few values of maximum size, or the maximum
+number of operations with values of usual size.
+"""
 SHORT_BODY_BYTES: Final = 16 * 1024
 ROUND_BYTES: Final = 256 * 1024
 """Longer bodies are decoded up to this size per round of the event loop, which takes some
@@ -325,7 +326,7 @@ class KeyValueRoutes:
 async def _answered(
     raft: Raft, submit: Callable[[Callable[[Outcome | None], None]], Ticket], timeout_s: float
 ) -> Outcome | None:
-    """Return the engine's answer; None: the time was up."""
+    """Return the engine's answer, or None if the time ran out."""
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Outcome | None] = loop.create_future()
 

@@ -27,7 +27,7 @@ PACKED: Final = (b"rows", b"revisions", b"keys", b"count")
 
 
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
-    """Return the reply to an applied write, or to the first one with the same Idempotency-Key.
+    """Return the reply to an applied write, or to the first write with the same Idempotency-Key.
 
     Raises:
         ProblemError: A condition did not hold, or the key belongs to another command.
@@ -45,7 +45,8 @@ def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
     if isinstance(result, ConditionFailed):
         raise condition_failed(result)
     assert isinstance(result, BadCommand), f"the state machine returned {type(result).__name__}"
-    # The command was encoded by this package, so the reason must be the key.
+    # This package encoded the command, so the command is valid and the reason must be the
+    # Idempotency-Key.
     raise ProblemError("internal" if repeat_key is None else "idempotency_key_reused", result.detail)
 
 
@@ -135,7 +136,9 @@ def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> 
 
 
 def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int) -> Reply:
-    """Return a page in msgpack with no more than `content`, one of `PACKED`. Blocks."""
+    """Return a page in msgpack that holds only the parts named by `content`, which is one of
+    `PACKED`. This function blocks.
+    """
     pacer, applied = Pacer(), store.last_applied
     body: dict[str, object] = {}
     if content == b"count":
@@ -148,7 +151,7 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         rows, body["next"] = store.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
-    if store.last_applied != applied:  # otherwise the demand may be only the list's own reads
+    if store.last_applied != applied:  # without writes, the measured demand may come only from the listing's own reads
         pacer.pause()
     return reply
 

@@ -1,7 +1,7 @@
 """Membership changes over HTTP.
 
 The request names a learner by id and addresses. The leader asks the node for its incarnation, so
-that a directory wiped since then is not mistaken for the intended one.
+that a directory wiped since then is not mistaken for the intended directory.
 Source: openraft `raft/mod.rs` (`add_learner`, `change_membership`).
 """
 

@@ -120,8 +120,8 @@ def _check_stopped(context: Context, what: str) -> None:
 
 
 def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
-    """Check that the engine has not run since the barrier, as it may have acknowledged later
-    entries.
+    """Check that the engine has not run since the barrier, because a later run may have
+    acknowledged later entries.
     """
     node = context.node
     present = schema.EngineRunBody(node.incarnation, node.boot_count, node.engine_starts)

@@ -1,7 +1,7 @@
 """The Range header: the part of a large reply that a client requests.
 
-A single range is supported. A request with several gets the whole reply, as a server may always
-ignore the header.
+A single range is supported. A request with several ranges gets the whole reply, as a server may
+always ignore the header.
 Source: RFC 9110 13.1.5 and 14.
 """
 
@@ -34,7 +34,7 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
     else:
         begin, end = int(first), min(size, int(last) + 1) if last else size
         if last and int(last) < begin:
-            return None  # invalid, so it is ignored
+            return None  # the range is invalid, so it is ignored
     if begin >= end:
         raise ProblemError(
             "range_not_satisfiable",

@@ -1,7 +1,7 @@
 """The table of the management endpoints.
 
-The server routes by this table, it contains the required roles, and `/openapi.json` is generated
-from it.
+The server routes requests by this table. The table also contains the required roles, and is the
+source of `/openapi.json`.
 """
 
 from __future__ import annotations
