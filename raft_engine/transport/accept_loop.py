@@ -46,7 +46,7 @@ class Acceptor:
         family, _, _, _, address = found[0]
         try:
             self._listener = socket.create_server((str(address[0]), int(address[1])), family=family, backlog=BACKLOG)
-        except OSError as error:  # its text repeats the address
+        except OSError as error:  # the text of this error repeats the address
             if error.errno is None:
                 raise
             raise OSError(error.errno, os.strerror(error.errno)) from error

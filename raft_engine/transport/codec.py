@@ -82,7 +82,9 @@ _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class Misaddressed(TransportError):
-    """A valid frame with another sender or receiver, or another incarnation of one of them."""
+    """A valid frame with another sender or receiver, or with another incarnation of the sender or
+    receiver.
+    """
 
 
 def pack_peer(peer: PeerId) -> bytes:

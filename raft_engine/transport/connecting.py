@@ -103,7 +103,7 @@ async def _connect_with_tls(
 
 
 def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, node_id: NodeId | None) -> Explanation | None:
-    """Return why a verified certificate is not that of the wanted node, or None."""
+    """Return why a verified certificate does not belong to the wanted node, or None if it does."""
     why = tls.why_no_peer(certificate, node_id)
     if not why:
         return None

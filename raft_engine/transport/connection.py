@@ -95,7 +95,7 @@ class Connection(asyncio.Protocol):
         return True
 
     def send_now(self, frame: bytes) -> bool:
-        """As `send` followed by `flush`, without a callback of the event loop."""
+        """Like `send` followed by `flush`, but without a callback of the event loop."""
         transport = self._transport
         if self.is_open and transport is not None and not self._outgoing and not transport.get_write_buffer_size():
             transport.write(frame)
@@ -132,8 +132,8 @@ class Connection(asyncio.Protocol):
         self._loop.call_later(within_s, self.abort, "the peer opened a newer connection")
 
     def abort(self, reason: str) -> None:
-        """Close at once and drop queued frames; `on_lost` follows. A connection that is not
-        established yet is closed as soon as it is.
+        """Close at once and drop the queued frames. `on_lost` is called afterwards. A connection
+        that is not established yet is closed as soon as it is established.
         """
         self._reason = self._reason or reason
         self.is_open = False

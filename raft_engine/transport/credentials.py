@@ -159,7 +159,7 @@ class NodeTls:
         return {node_id: certificate for node_id, certificate in sorted(self.peers.items()) if node_id in members}
 
     def cannot_connect(self, node_id: NodeId | None, why: Explanation) -> Explanation:
-        """Record why a connection to a node failed, and return it."""
+        """Record why a connection to a node failed, and return that reason."""
         if node_id is not None:
             self.failures[node_id] = why
         return why
@@ -181,11 +181,11 @@ class NodeTls:
         return self.why_no_peer(certificate, node_id)
 
     def of_peers(self) -> PortTls | None:
-        """Return what the port for nodes needs."""
+        """Return the TLS settings of the port for other nodes."""
         return None if self.loaded is None else PortTls(self.loaded.peers_in, self._allows_plaintext)
 
     def of_clients(self) -> PortTls | None:
-        """Return what the port of the management endpoint needs."""
+        """Return the TLS settings of the management endpoint's port."""
         return None if self.loaded is None else PortTls(self.loaded.clients_in, self._allows_plaintext)
 
     @property

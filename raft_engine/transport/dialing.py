@@ -32,7 +32,9 @@ HELLO_TIMEOUT_S: Final = 2.0
 RETIRES_WITHIN_S: Final = 2.0
 """How long messages may still arrive over a connection that was replaced."""
 STALE_COUNT: Final = 2
-"""The number of consecutive handshakes from an outdated run before it is reported."""
+"""The number of consecutive handshakes from an outdated boot of a peer after which the peer is
+reported.
+"""
 
 
 class Backoff(msgspec.Struct, frozen=True):
@@ -80,8 +82,9 @@ class Link:
         self._backoff = backoff
         self._queue_bytes_max = queue_bytes_max
         self._dialed: dict[Connection, _Dialed] = {}
-        """Connections that are not closed yet. Besides the current one, there may be its successor
-        or its predecessor."""
+        """The connections that are not closed yet. Besides the current connection, there may be its
+        successor or its predecessor.
+        """
         self._made_with: LoadedTls | None = None
         """The TLS settings of the current connection."""
         self._over: asyncio.Future[str]
@@ -139,7 +142,7 @@ class Link:
                 queue_bytes_max=self._queue_bytes_max,
             )
             self._dialed[connection] = dialed
-            if self._has_ended:  # while `renew` was connecting
+            if self._has_ended:  # the link ended while `renew` was connecting
                 connection.abort("no longer needed")
             return connection
 
@@ -199,7 +202,7 @@ class Link:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the connection was made with other TLS settings than the present ones."""
+        """Whether the connection was made with TLS settings other than the present settings."""
         loaded = self._identity.tls.loaded
         if self.connection is None or (loaded is None and not self.uses_tls):
             return False
@@ -211,12 +214,12 @@ class Link:
             self._made_with = None
 
     async def renew(self) -> str:
-        """Replace the connection by one with the current TLS settings. Return why that failed, or
-        "".
+        """Replace the connection with a connection that uses the current TLS settings. Return why
+        that failed, or "".
 
-        Messages use the old connection until the peer has answered on the new one. The old
-        connection stays if the peer refuses this node, or cannot be reached. It is closed if the
-        peer's certificate is no longer accepted.
+        Messages use the old connection until the peer has answered on the new connection. The old
+        connection stays if the peer refuses this node, or cannot be reached. The old connection is
+        closed if the peer's certificate is no longer accepted.
         """
         loaded = self._identity.tls.loaded
         try:
@@ -296,7 +299,7 @@ class Link:
     def _refuse_stale(self, stale: str) -> None:
         """Refuse a process whose boot does not descend from the peer's last known boot.
 
-        The refusal is reported only if it repeats. The first time, the answer may be a late one
+        The refusal is reported only if it repeats. The first time, the answer may be a late answer
         from an old process whose successor is already known here.
 
         Raises:

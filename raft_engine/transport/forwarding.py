@@ -62,7 +62,7 @@ _write_decoder: Final = msgspec.msgpack.Decoder(ForwardedWrite)
 _reply_decoder: Final = msgspec.msgpack.Decoder(ForwardedReply)
 
 Submit = Callable[[bytes, Callable[[WriteOutcome | Refusal], None]], None]
-"""Writes data. The outcome may come at once or later."""
+"""A function that writes data. The outcome may come at once or later."""
 
 
 def encode_frame(message: ForwardedWrite | ForwardedReply) -> bytes:
@@ -135,7 +135,7 @@ class ForwardingConnection:
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether it was made with the present TLS settings."""
+        """Whether the connection was made with the present TLS settings."""
         return self._made_with is self._tls.loaded
 
     async def open(self, cluster: str, cluster_id: str) -> None:

@@ -236,9 +236,10 @@ class Identity:
         )
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:
-        """Return why `other` does not belong to this cluster; empty if it does.
+        """Return why `other` does not belong to this cluster, or an empty string if it does.
 
-        The names must be equal. The ids must be equal if both are known: a blank node has none yet.
+        The names must be equal. The ids must be equal if both are known: a blank node has no
+        cluster id yet.
         """
         cluster_id = self.cluster_id()
         if other.version != WIRE_VERSION:

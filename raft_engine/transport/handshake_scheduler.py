@@ -1,9 +1,9 @@
 """Decides which TLS handshake of a port continues next.
 
 A client program with hundreds of connections answers every handshake that has reached it before it
-sends its first request. So each address may begin only a few handshakes at a time, and gets one
-more with each finished handshake, like TCP's slow start. Addresses take turns, so a crowd from one
-address delays only itself. Source: RFC 5681 3.1 (slow start); own measurements.
+sends its first request. So each address may begin only a few handshakes at a time, and may begin
+one more with each finished handshake, like TCP's slow start. Addresses take turns, so a crowd from
+one address delays only itself. Source: RFC 5681 3.1 (slow start); own measurements.
 """
 
 from __future__ import annotations

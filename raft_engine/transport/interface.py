@@ -35,7 +35,7 @@ class TransportEvents(Protocol):
         """Report that an outgoing connection failed, or that its queue overflowed.
 
         Args:
-            peer: The peer at its other end.
+            peer: The peer at the other end of the connection.
             reason: What happened, for people.
         """
 

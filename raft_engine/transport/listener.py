@@ -40,7 +40,9 @@ from raft_engine.types.ids import Boot, Lineage, PeerId
 from raft_engine.types.messages import Message, VoteRequest
 
 VERIFY_TIMEOUT_S: Final = 1.5
-"""Shorter than the time allowed for the handshake."""
+"""The time limit for verifying a peer at its address. It is shorter than the time allowed for the
+handshake.
+"""
 INBOUND_COUNT_MAX: Final = 256
 """The maximum number of incoming connections, which limits the memory that unknown peers can
 occupy."""
@@ -57,9 +59,9 @@ class Listener:
 
     Args:
         address_of: Returns the address of a member, or None if the configuration does not name it.
-        knows_members: Whether this node's log names other members, which it does not after a wipe.
-            Without members, an unknown boot is accepted, because it may be the leader at a new
-            address. Its vote requests are ignored until the boot is verified.
+        knows_members: Whether this node's log names other members. After a wipe, the log names no
+            members. An unknown boot is then accepted, because it may be the leader at a new
+            address. The vote requests of that boot are ignored until the boot is verified.
     """
 
     def __init__(
@@ -93,7 +95,7 @@ class Listener:
         self._port = TlsPort(identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_handshake)
         self._acceptor = Acceptor(self._port.accept)
         self._open: dict[Connection, None] = {}
-        """In the order of their arrival."""
+        """The open connections, in the order of their arrival."""
         self._by_peer: dict[PeerId, tuple[Connection, FrameWriter]] = {}
         self._starts: dict[Connection, Lineage] = {}
         """The starts that the peer behind each connection reported."""
@@ -154,7 +156,7 @@ class Listener:
             self._log.warn(f"a TLS handshake failed ({why.reason})", f"{why.detail}{hint}")
 
     def _accept(self, begun: float) -> Connection:
-        """Return the protocol of a new connection, whose client has begun to speak at `begun`."""
+        """Return the protocol of a new connection, whose client began to send at the time `begun`."""
         connection = Connection(
             lambda frame: self._on_hello(connection, frame),
             lambda reason: self._on_lost(connection, reason),
@@ -180,7 +182,7 @@ class Listener:
         if len(of_host) > SILENT_OF_HOST_MAX:
             oldest = of_host[0]
         elif sum(connection.is_open for connection in self._open) > INBOUND_COUNT_MAX:
-            oldest = silent[0]  # at least the new one
+            oldest = silent[0]  # `silent` contains at least the new connection
         else:
             return
         self._log.warn(

@@ -1,8 +1,8 @@
 """Asks another member for its status over its raft address, so that no client's token travels
 between nodes.
 
-The status is the JSON that its management endpoint sends. A node of an earlier version closes the
-connection after the handshake.
+The status is the JSON that the member's management endpoint sends. A node of an earlier version
+closes the connection after the handshake.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from raft_engine.types.ids import NodeId
 
 STATUS_BYTES_MAX: Final = 1024 * 1024
 StatusSource = Callable[[int | None], Awaitable[bytes]]
-"""Returns the status of this node as JSON or, given an index, its digest at that entry."""
+"""A function that returns the status of this node as JSON or, given an index, the node's digest at
+that entry.
+"""
 
 
 def why_status_refused(hello: StatusHello, identity: Identity) -> str:
@@ -37,8 +39,8 @@ async def member_status(
     `node_id`.
 
     Raises:
-        TransportError: It does not answer in time, or refuses.
-        ClosedError: It closed the connection instead, as an earlier version does.
+        TransportError: The member does not answer in time, or refuses.
+        ClosedError: The member closed the connection instead, as an earlier version does.
     """
     reply = await ask_once(address, encode_handshake(hello), timeout_s, tls or NodeTls(), node_id, STATUS_BYTES_MAX)
     if isinstance(reply, StatusReply):

@@ -1,7 +1,7 @@
 """Replaces connections after a change of the TLS settings.
 
-The links are replaced one after the other, and each new connection is opened before the old one is
-closed. So no leader loses its followers.
+The links are replaced one after the other, and each new connection is opened before the old
+connection is closed. So no leader loses its followers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Renewal:
         tls.links = lambda: {link.peer.node_id: link.uses_tls for link in links() if link.connection is not None}
 
     def _on_peer(self, node_id: NodeId) -> None:
-        """A node has connected with TLS, so a link to it can use TLS, too."""
+        """Handle a node that has connected with TLS. The link to that node can use TLS, too."""
         for link in self._links():
             if link.peer.node_id == node_id:
                 link.speaks_tls()

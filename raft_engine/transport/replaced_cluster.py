@@ -24,13 +24,15 @@ from raft_engine.types.replaced import Replaced
 
 
 class Succession:
-    """The replaced clusters that this node knows, and the cluster that has replaced its own.
+    """The replaced clusters that this node knows, and the cluster that has replaced this node's
+    cluster.
 
     Args:
-        replaces: Returns the clusters that this one has replaced.
-        learned: Called with another member's cluster id and the replaced clusters that it knows.
-        superseded: Called with the id of the cluster that has replaced this node's, and the reason
-            why the node must stop.
+        replaces: Returns the clusters that this cluster has replaced.
+        learned: Called with another member's cluster id and the replaced clusters that the member
+            knows.
+        superseded: Called with the id of the cluster that has replaced this node's cluster, and the
+            reason why the node must stop.
     """
 
     def __init__(

@@ -18,7 +18,9 @@ from raft_engine.types.ids import Incarnation, PeerId
 from raft_engine.types.messages import Message
 
 KINDS_MAX: Final = 1000
-"""Limits the memory, as unknown peers choose the names in the messages."""
+"""The most kinds of warnings that are remembered. This limits the memory, because unknown peers
+choose the names in the messages.
+"""
 FORGET_EVERY_S: Final = 1.0
 """Once `KINDS_MAX` is reached, this much time passes between two new warnings."""
 logger = logging.getLogger("raft_engine.transport")
@@ -37,7 +39,7 @@ class LogOnce:
         """Log `detail` with the traceback of `error`, unless this kind was already logged for this
         peer.
 
-        Strangers with made-up names can neither fill the log nor suppress it for long.
+        Strangers with made-up names can neither fill the log nor suppress other warnings for long.
         """
         if (kind, peer) in self._seen:
             return

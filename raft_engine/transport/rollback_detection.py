@@ -36,7 +36,7 @@ from raft_engine.types.ids import NEVER_STARTED, Boot, Lineage, PeerId, why_not_
 INCARNATIONS_KEPT: Final = 8
 """The number of incarnations of one node whose starts are kept, newest first."""
 KNOWN_MAX: Final = 1024
-"""The number of incarnations of all nodes that are kept; further ones are ignored."""
+"""The number of incarnations of all nodes that are kept. Further incarnations are ignored."""
 
 
 class Boots:
@@ -93,7 +93,9 @@ class Boots:
 
     @property
     def took_part(self) -> dict[PeerId, Boot]:
-        """For each peer whose known boot has not participated, the last boot that did."""
+        """For each peer whose known boot has not participated, the peer's last boot that did
+        participate.
+        """
         return dict(self._took_part)
 
     def members_are_at(self, addresses: Mapping[PeerId, str]) -> None:
@@ -145,8 +147,8 @@ class Boots:
         return ""
 
     def takes_part(self, peer: PeerId, start: Boot) -> None:
-        """Record that this boot of `peer` participates, or is about to. The original directory is
-        then the older one.
+        """Record that this boot of `peer` participates, or is about to. The original directory,
+        from which the boot's directory was copied, is then outdated.
         """
         if self._known.get(peer) == start and self._took_part.pop(peer, None) is not None:
             self._changed()

@@ -1,4 +1,5 @@
-"""Messages over TCP: one outgoing connection to each peer, and the incoming ones.
+"""Messages over TCP, with one outgoing connection to each peer and the incoming connections of the
+peers.
 
 Requests are sent over the outgoing connection, answers over the newest connection that the peer
 opened. So each side detects the failure of the other on its own connection, and a node can answer a
@@ -44,11 +45,12 @@ class TcpTransport:
 
     Args:
         cluster_id: May be a function, as a blank node learns its id while it is listening.
-        bootstrap: Answers bootstrap requests; without it they are refused.
+        bootstrap: Answers bootstrap requests. With None, such requests are refused.
         on_hello: Called with each accepted peer and the cluster id that it reported.
-        boots: The known starts of peers. Like `succession` and `tls`, it outlives this transport.
+        boots: The known starts of peers. Like `succession` and `tls`, this object outlives this
+            transport.
         succession: The clusters that were replaced.
-        forwarded: Carries out writes that other nodes pass on; without it they are refused.
+        forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         status: Returns the status of this node for other members.
         moved: The addresses of nodes that are not where the configuration says.
         status_only: Close all connections but those that ask for the status.
@@ -77,7 +79,9 @@ class TcpTransport:
         queue_bytes_max: int = QUEUE_BYTES_MAX,
     ) -> None:
         self.listening_on = listen
-        """host:port; after `start` the real one (the port may have been given as 0)."""
+        """The address as host:port. After `start` it is the real address, even if the port was
+        given as 0.
+        """
         self.dropped_count = 0
         """Messages that were not sent: no connection, a full queue, or too large."""
         self._succession = succession or Succession()
@@ -151,8 +155,8 @@ class TcpTransport:
         self._renewing = asyncio.get_running_loop().create_task(renewal.run(), name="raft-renewal")
 
     def set_peers(self, peers: Mapping[PeerId, NodeAddress]) -> None:
-        """Keep connections to exactly these peers, and reconnect if an address changed. Other
-        incarnations of this node are left out, as they have its own address.
+        """Keep connections to exactly these peers, and reconnect if an address has changed. Other
+        incarnations of this node are left out, because they have this node's own address.
         """
         me = self._identity.me.node_id
         wanted = {peer: self._moved.get(peer.node_id, address.raft) for peer, address in peers.items() if peer.node_id != me}
@@ -175,8 +179,8 @@ class TcpTransport:
         return found[0].address if found else None
 
     def _on_start_learned(self, peer: PeerId, start: Boot) -> None:
-        """Close connections of an earlier start of the peer's process: its messages must not
-        count.
+        """Close the connections of an earlier boot of the peer, because the messages of that boot
+        must not count.
         """
         found = self._links.get(peer)
         if found:
@@ -193,8 +197,8 @@ class TcpTransport:
         return link, asyncio.get_running_loop().create_task(link.run(), name=f"raft-link-{peer}")
 
     def send(self, target: PeerId, message: Message) -> None:
-        """Send a request over the connection to `target`, or an answer over the one on which its
-        request came.
+        """Send a request over the connection to `target`. Send an answer over the connection on
+        which its request arrived.
         """
         found = self._incoming(target) if type(message) in RESPONSES else self._outgoing(target)
         if found is None:
@@ -206,8 +210,8 @@ class TcpTransport:
             self._drop(target, error)
 
     def send_append(self, target: PeerId, request: AppendRequest, entries: Sequence[Entry]) -> None:
-        """Send `request` with `entries`, whose records are sent unchanged. They are sent at once,
-        so that the target can work while the next request is prepared.
+        """Send `request` with `entries`, whose records are sent unchanged. The entries are sent at
+        once, so that the target can work while the next request is prepared.
         """
         found = self._links.get(target)
         if found is None or (connection := found[0].connection) is None:

@@ -30,7 +30,7 @@ _LINGER_S: Final = 2.0
 
 
 def end_sending(socket: asyncio.Transport) -> None:
-    """Close this side's half of a connection. The other side may have reset it."""
+    """Close this side's half of a connection. The other side may already have reset the connection."""
     with contextlib.suppress(OSError):
         socket.write_eof()
 
@@ -49,12 +49,14 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     Args:
         make: Can read the other side's certificate, and raises an exception to refuse that side.
-        failed: Called once if the handshake fails or the connection ends before.
+        failed: Called once if the handshake fails or the connection ends before the handshake is
+            complete.
         host: The name that is requested from the server.
-        ready: Called when `step` can continue the handshake; by default it continues at once.
+        ready: Called when `step` can continue the handshake; by default the handshake continues at
+            once.
         closed: Called when the socket of a failed handshake is closed.
-        describe: Turns an error after the handshake into one for people. In TLS 1.3 a client learns
-            only then that it is refused.
+        describe: Turns an error after the handshake into an error for people. In TLS 1.3, a client
+            learns that it is refused only after the handshake.
     """
 
     def __init__(
@@ -88,7 +90,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Whether all further input is ignored."""
         self._has_said_end = False
         self._stays_open: bool | None = None
-        """Set at the end of the other side's data: whether this side still sends."""
+        """Whether this side still sends after the other side's data has ended. The attribute is set
+        when that data ends.
+        """
 
     @property
     def certificate(self) -> Certificate | None:
@@ -184,7 +188,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self.close()
 
     def _decrypt(self) -> tuple[list[bytes], bool]:
-        """Return the data of all whole records, and whether it was the last."""
+        """Return the data of all whole records, and whether the other side's data has ended."""
         parts: list[bytes] = []
         try:
             while part := self._ssl.read(_RECORD_BYTES_MAX):
@@ -208,7 +212,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         return self._other_side_ended()
 
     def _other_side_ended(self) -> bool:
-        """Notify the protocol once, and return whether it still sends."""
+        """Notify the protocol once that the other side's data has ended, and return whether the
+        protocol still sends.
+        """
         if self._stays_open is None:
             assert self._protocol is not None, "the handshake is done"
             self._is_over = True
@@ -259,10 +265,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if not self._has_said_end:
             self._has_said_end = True
             with contextlib.suppress(ssl.SSLError):
-                self._ssl.unwrap()  # it wants to wait for the other side's end
+                self._ssl.unwrap()  # raises because it would wait for the other side's close
 
     def close(self) -> None:
-        """Send what waits, then close. The other side's end is not awaited."""
+        """Send the queued data, then close. This method does not wait for the other side to close."""
         self._say_end()
         self._send()
         self._socket.close()
@@ -297,8 +303,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._socket.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As the event loop's transports; `tls` is this object."""
-        if name == "sslcontext":  # uvicorn sees by this that the scheme is https
+        """Return the same information as the event loop's transports. For the name `tls`, return
+        this object.
+        """
+        if name == "sslcontext":  # uvicorn uses this to detect that the scheme is https
             return self._context
         if name == "ssl_object":
             return self._ssl

@@ -79,7 +79,7 @@ class TlsPort:
         self._arrivals_max = arrivals_max
         self.opening_s = opening_s
         self._arrivals: dict[_Arrival, None] = {}
-        """In the order of their arrival."""
+        """The connections without a protocol, in the order of their arrival."""
         self._turns: HandshakeTurns[_Arrival] = HandshakeTurns()
         self._is_turn_due = False
         self._later: asyncio.TimerHandle | None = None
@@ -171,7 +171,9 @@ class _Arrival(asyncio.Protocol):
         self._first = b""
         self._is_refused = False
         self._layer: TlsLayer | None = None
-        """Created at the first step, because it takes much more memory than a waiting connection."""
+        """The TLS layer. It is created at the first step, because it takes much more memory than a
+        waiting connection.
+        """
         self._left_s = port.opening_s
         """How much longer the client may keep the port waiting."""
         self._waits_since = 0.0
@@ -183,7 +185,7 @@ class _Arrival(asyncio.Protocol):
 
     @property
     def has_begun(self) -> bool:
-        """Whether its handshake is in progress."""
+        """Whether the connection's handshake is in progress."""
         return self._layer is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
