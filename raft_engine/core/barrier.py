@@ -1,6 +1,6 @@
 """A no-op entry that enough voters hold without counting certain nodes.
 
-When n - q + 1 voters other than the excluded ones hold an entry of this leader's term, every later
+When n - q + 1 voters other than the excluded nodes hold an entry of this leader's term, every later
 leader has this entry and all before it, even if the excluded nodes lose everything they stored
 (quorum q of n voters).
 Source: docs/decisions/0008-rejoin-keeps-the-vote.md; spec/RejoinKept.tla.
@@ -84,7 +84,7 @@ def _holders(state: RaftState, leader: LeaderState, index: int) -> set[PeerId]:
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over with the voters that hold the barrier so far."""
+    """Answer the callers whose wait is over, naming the voters that hold the barrier so far."""
     leader = state.leader
     if leader is None:
         return

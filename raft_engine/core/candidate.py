@@ -12,8 +12,8 @@ from raft_engine.types.ids import Millis, PeerId, Term
 
 @dataclass(slots=True)
 class CandidateState:
-    """The voters that granted and refused in one round. `term` is the requested term; in a pre-vote
-    round no node has adopted it.
+    """The voters that granted and refused their votes in one round. `term` is the requested term.
+    In a pre-vote round, no node has adopted that term.
     """
 
     term: Term
@@ -22,15 +22,16 @@ class CandidateState:
     started_at: Millis
     deadline: Millis
     is_requested: bool = False
-    """An operator has asked for it."""
+    """Whether an operator has requested this election."""
     ask_at: Millis | None = None
-    """When to send the requests; None: they are sent. A candidate whose own promise to a leader is
-    still valid sends them when that lease ends."""
+    """When to send the requests, or None if they have been sent. A candidate whose own promise to a
+    leader is still valid sends the requests when that lease ends.
+    """
     granted: set[PeerId] = field(default_factory=set)
     refused: dict[PeerId, str] = field(default_factory=dict)
 
     def refused_for_good(self) -> set[PeerId]:
-        """Return the voters that would refuse again in this term. Those that only wait for a lease
-        to end are not among them.
+        """Return the voters that would refuse again in this term. Voters that only wait for a lease
+        to end are not included.
         """
         return {peer for peer, reason in self.refused.items() if reason != "lease"}

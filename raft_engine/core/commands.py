@@ -1,12 +1,12 @@
 """The commands that the core can issue.
 
-Commands start in the order given. Those of one kind also finish in that order; across kinds,
+Commands start in the order given. Commands of one kind also finish in that order; across kinds,
 completions come in any order. The core keeps whatever depends on a completion until the event that
-reports it. Two messages may be delayed. An `AppendRequest` that wants no answer is held until the
-next tick, and dropped when a later one says as much. `ReplicateEntries` for a target that the
-quorum does not wait for are joined (`runtime/replication_linger.py`). Entries are readable once
-their `AppendEntries` has started, and durable only when `LogIoFlushed` reports them. `upto` is
-inclusive, `after` is exclusive.
+reports the completion. Two messages may be delayed. An `AppendRequest` that wants no answer is held
+until the next tick, and dropped when a later request carries the same information.
+`ReplicateEntries` for a target that the quorum does not wait for are joined
+(`runtime/replication_linger.py`). Entries are readable once their `AppendEntries` has started, and
+durable only when `LogIoFlushed` reports them. `upto` is inclusive, `after` is exclusive.
 Source: openraft `engine/command.rs`.
 """
 
@@ -79,7 +79,8 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
     """Read entries after `prev.index` up to `upto` and send them to `target` as one AppendRequest.
 
     Entries beyond a byte limit are sent as several requests in order, all of this session, each
-    with its own `prev`; only the first has `check`. `may_wait`: faster nodes make the quorum.
+    with its own `prev`; only the first request has `check`. `may_wait` means that faster nodes make
+    the quorum, so the request may be delayed.
     """
 
     target: PeerId
@@ -94,8 +95,8 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
 
 
 class SendSnapshotChunk(msgspec.Struct, frozen=True):
-    """Read the next chunk of the newest snapshot and send it to `target`. With `offset` > 0 it is
-    the snapshot of the chunks before.
+    """Read the next chunk of the newest snapshot and send it to `target`. If `offset` > 0, the
+    chunk comes from the same snapshot as the previous chunks.
     """
 
     target: PeerId
@@ -127,7 +128,7 @@ class BuildSnapshot(msgspec.Struct, frozen=True):
     """Build a snapshot of what is applied when this command starts, concurrently with later Apply
     commands.
 
-    Report `SnapshotBuilt`, after the `Applied` of everything it covers.
+    Report `SnapshotBuilt`, after the `Applied` of every entry that the snapshot covers.
     """
 
 
@@ -168,9 +169,11 @@ class RespondReads(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """An event for the operator's log. `event` is snake_case; never issued per entry.
+    """An event for the operator's log. `event` is a name in snake_case. A report is never issued
+    for each entry.
 
-    `facts`: its line in the history of the cluster; None: it has none.
+    `facts` is the event's line in the history of the cluster, or None if the event is not recorded
+    there.
     """
 
     event: str

@@ -54,7 +54,7 @@ def apply_ready(state: RaftState, out: Outbox) -> None:
 def on_applied(state: RaftState, upto: LogId, results: list[object], out: Outbox) -> None:
     """Answer the writes among the applied entries."""
     if upto.index <= state.applied.index:
-        return  # applied before a snapshot replaced the state machine
+        return  # these entries were applied before a snapshot replaced the state machine
     state.applied = upto
     leader = state.leader
     if leader is not None:
@@ -86,7 +86,7 @@ def serve_reads(state: RaftState, out: Outbox) -> None:
 
 def answer_truncated_writes(state: RaftState, after: int, why: str, out: Outbox) -> None:
     """Answer the writes after `after`, whose entries were dropped here. A copy on another node may
-    still be committed, so their outcome is unknown.
+    still be committed, so the outcome of these writes is unknown.
     """
     unknown = Refusal(
         RefusalCode.OUTCOME_UNKNOWN, why, state.known_leader, hint="check whether the write took effect before you retry"
@@ -98,7 +98,7 @@ def answer_truncated_writes(state: RaftState, after: int, why: str, out: Outbox)
 
 def answer_covered_writes(state: RaftState, upto: LogId, out: Outbox) -> None:
     """Answer the writes that a snapshot covers. An entry was committed at each of their indexes,
-    but possibly another one, so their outcome is unknown.
+    but it may be a different entry, so the outcome of these writes is unknown.
     """
     detail = f"a snapshot up to entry {upto.index} replaced the log, so the outcome of the write is unknown"
     unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="check whether the write took effect before you retry")

@@ -1,4 +1,4 @@
-"""The effective configuration: the newest one in the log, committed or not.
+"""The effective configuration, which is the newest configuration in the log, whether committed or not.
 
 A configuration takes effect when its entry is appended, and loses effect when that entry is
 truncated.
@@ -19,8 +19,9 @@ from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.membership import Membership, StoredMembership, decode_membership
 
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
-"""A plain number, compared with every entry: this takes half as long as comparing enumeration
-members."""
+"""The kind of a membership entry as a plain number. It is compared with every entry, and comparing
+numbers takes half as long as comparing enumeration members.
+"""
 
 
 def adopt(state: RaftState, entries: Sequence[Entry], out: Outbox) -> bool:
@@ -45,8 +46,8 @@ def adopt(state: RaftState, entries: Sequence[Entry], out: Outbox) -> bool:
 
 
 def take_back(state: RaftState, after: int, out: Outbox) -> None:
-    """Return to the configuration before, if the log was truncated after `after` and lost the
-    effective one.
+    """Return to the previous configuration, if truncating the log after `after` has removed the
+    effective configuration.
     """
     kept = [stored for stored in state.memberships if stored.log_id.index <= after]
     if len(kept) < len(state.memberships):
@@ -56,7 +57,7 @@ def take_back(state: RaftState, after: int, out: Outbox) -> None:
 
 
 def forget_superseded(state: RaftState, out: Outbox) -> None:
-    """Drop configurations that a newer committed one has replaced."""
+    """Drop the configurations that a newer committed configuration has replaced."""
     while len(state.memberships) > 1 and state.memberships[1].log_id.index <= state.committed:
         old, new = state.memberships.pop(0).membership, state.memberships[0]
         if not old.is_empty and not new.membership.is_joint:
@@ -64,7 +65,7 @@ def forget_superseded(state: RaftState, out: Outbox) -> None:
 
 
 def _change(old: Membership, stored: StoredMembership) -> dict[str, object]:
-    """Return a completed change of members. `old` may be its joint configuration."""
+    """Describe a completed membership change. `old` may be the joint configuration of that change."""
     new = stored.membership
     before = {**old.learners, **old.configs[0]}
     now = {**new.learners, **new.configs[0]}

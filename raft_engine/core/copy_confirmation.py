@@ -1,10 +1,10 @@
 """Decide whether a node on a copied data directory may participate: docs/decisions, 17.
 
-The copy may lack votes that were granted and entries that were acknowledged after it was taken. A
-candidate that got such a vote has been in that term; an entry that such an acknowledgement helped
-to commit is held by another voter. So after its start the node asks all other voters in one round.
-When their answers suffice, it asks once more and claims its place: the answers to this round count.
-The model is spec/Copies.tla.
+The copy may lack votes that were granted and entries that were acknowledged after the copy was
+taken. A candidate that got such a vote has been in that term; an entry that such an acknowledgement
+helped to commit is held by another voter. So after its start the node asks all other voters in one
+round. When their answers suffice, it asks once more and claims its place. Only the answers to this
+second round count. The model is spec/Copies.tla.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from raft_engine.types.vote import Vote
 
 RECOVERS = "its data directory was copied"
 Known = tuple[StoredMembership, StoredMembership]
-"""The newest configuration that is known to be committed, and the newest one of all."""
+"""The newest configuration that is known to be committed, and the newest configuration of all."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The result of one round. The node may participate with `hard_state`; or it must wait, for
-    what `waits_for` describes; or it is `outdated` and must never participate.
+    """The result of one round. There are three cases: the node may participate with `hard_state`;
+    the node must wait for what `waits_for` describes; or the node is `outdated` and must never
+    participate.
     """
 
     hard_state: HardState | None = None
@@ -36,34 +37,34 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def voters_to_ask(me: PeerId, known: Known, answers: Mapping[PeerId, Recollection]) -> set[PeerId]:
-    """Return the other voters of the newest configuration that is known to be committed, here or at
-    an answering node, and of all later ones.
+    """Return the other voters of the newest configuration that this node or an answering node knows
+    to be committed, and the voters of all later configurations.
 
-    An earlier configuration may name nodes that no longer exist. Entries committed under it are
-    held by the voters of its successor.
+    An earlier configuration may name nodes that no longer exist. Entries committed under such a
+    configuration are held by the voters of its successor.
     """
     voters = {voter for membership in _in_force(known, answers) for voter in membership.voters()}
     return {voter for voter in voters if voter.node_id != me.node_id}
 
 
 def others_to_tell(me: PeerId, known: Known) -> set[PeerId]:
-    """Return the learners of the known configurations: they may become voters, so they must know
-    which start of this node participates. Their answers are not needed.
+    """Return the learners of the known configurations. They may become voters, so they must know
+    which boot of this node participates. Their answers are not needed.
     """
     members = {peer for stored in known for peer in stored.membership.members() - stored.membership.voters()}
     return {peer for peer in members if peer.node_id != me.node_id}
 
 
 def _in_force(known: Known, answers: Mapping[PeerId, Recollection]) -> list[Membership]:
-    """Return the newest configuration that is known to be committed, and all later ones."""
+    """Return the newest configuration that is known to be committed, and all later configurations."""
     pairs = [known, *((answer.committed_membership, answer.membership) for answer in answers.values())]
     newest = max((committed for committed, _ in pairs), key=lambda stored: stored.log_id)
     return [newest.membership, *(stored.membership for pair in pairs for stored in pair if stored.log_id > newest.log_id)]
 
 
 def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
-    """Return whether another incarnation of this node is a member for good: committed, and not
-    taken back by a later configuration.
+    """Return whether another incarnation of this node is permanently a member. Its membership must
+    be committed, and not undone by a later configuration.
     """
     committed = in_force[0]
     final = committed.configs[-1] if committed.configs else {}
@@ -83,10 +84,10 @@ def judge(
     """Return what to do after one round of questions.
 
     Args:
-        hard_state, last, known: what the copy holds; `last` is the end of its log.
-        lineage: the starts of this directory.
-        was_running: the copy may have been taken from a running node; otherwise the node had been
-            shut down cleanly.
+        hard_state, last, known: What the copy holds. `last` is the end of its log.
+        lineage: The boots of this directory.
+        was_running: Whether the copy may have been taken from a running node. If not, the node had
+            been shut down cleanly.
     """
     for peer, answer in sorted(answers.items()):
         is_sure = answer.copied in _trusted(was_running)
@@ -126,8 +127,8 @@ def _trusted(was_running: bool) -> set[str]:
 
 
 def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId, Recollection]) -> HardState:
-    """Return the hard state with the latest term, its vote used up, and the entry that the log must
-    reach.
+    """Return the hard state for the copy. It has the latest term, no unused vote in that term, and
+    the entry that the log must reach.
     """
     term = max([mine.vote.term, *(answer.vote.term for answer in answers.values())])
     has_voted = mine.vote.term == term and mine.vote.node_id != NOBODY

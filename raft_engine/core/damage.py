@@ -2,13 +2,13 @@
 
 Rules:
 1. The node keeps voting and acknowledging entries, as its log and vote are intact.
-2. It serves no read, accepts no write and reports the result of none, since its state machine
-   decides these (`RaftState.why_out_of_service`). It sends no snapshot.
-3. It campaigns later than the other voters. It must still campaign, because it may be the only
-   voter with the newest entries.
-4. While it leads, it hands over to a fitter voter as soon as one is ready.
-5. If there is none, it is the last resort: it serves again, provided that its state machine
-   detects every wrong answer (`Fitness.DAMAGED`).
+2. The node serves no read, accepts no write and reports no result of a write, because all of these
+   depend on its state machine (`RaftState.why_out_of_service`). The node sends no snapshot.
+3. The node campaigns later than the other voters. It must still campaign, because it may be the
+   only voter with the newest entries.
+4. While the node leads, it transfers leadership to a fitter voter as soon as such a voter is ready.
+5. If no fitter voter is ready, the node serves again as the last resort, provided that its state
+   machine detects every wrong answer (`Fitness.DAMAGED`).
 Source: etcd's alarm `CORRUPT`; TigerBeetle, "protocol-aware recovery".
 """
 
@@ -24,7 +24,7 @@ from raft_engine.types.ids import Millis
 
 
 def on_damage_changed(state: RaftState, damage: Damage | None, now: Millis, out: Outbox) -> None:
-    """Leave service, or return to it."""
+    """Take the node out of service, or return it to service."""
     if damage == state.damage:
         return
     state.damage = damage
@@ -43,7 +43,7 @@ def on_damage_changed(state: RaftState, damage: Damage | None, now: Millis, out:
 
 
 def hand_over_if_damaged(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Begin a transfer from a damaged leader to a fitter voter, or note that none is ready."""
+    """Begin a transfer from a damaged leader to a fitter voter, or record that no such voter is ready."""
     leader, damage = state.leader, state.damage
     if leader is None or damage is None or leader.transfer is not None:
         return

@@ -2,23 +2,24 @@
 
 Rules:
 1. Only a voter that is neither blank, excluded nor recovering may campaign, whatever triggers it. A
-   voter of an earlier configuration may campaign while the newest one is not known to be committed:
-   only nodes that hold the configuration that removes them may be able to replicate it
-   (dissertation 4.2.2).
+   voter of an earlier configuration may campaign while the newest configuration is not known to be
+   committed. The reason is that the removed nodes may be the only nodes that hold the new
+   configuration and can replicate it (dissertation 4.2.2).
 2. A round started by a timer begins with pre-votes, so that a node that cannot win causes no
    disruption.
-3. The candidate's own vote counts when it is durable, and an election needs it. Otherwise a node
-   that lost its vote in a crash could be elected twice in one term, with two different logs.
-4. A grant counts only from the incarnation that the configuration names, and only if this log
-   reaches the one that the grant was given for. A node that lost its vote and entries in a crash
-   may campaign again in the same term and receive a late answer to its first round.
+3. The candidate's own vote counts when it is durable, and the candidate cannot win without that
+   vote. Otherwise a node that lost its vote in a crash could be elected twice in one term, with two
+   different logs.
+4. A grant counts only from the incarnation that the configuration names, and only if this node's
+   log reaches the log that the grant was given for. A node that lost its vote and entries in a
+   crash may campaign again in the same term and receive a late answer to its first round.
 5. A vote that was refused because of a lease is requested again while the round can be won: leases
    end by themselves.
 6. A node whose connection to the leader ended campaigns without waiting for its random timeout, but
    never before its lease of that leader has ended. A network device may end connections while the
    leader runs on and serves reads by its lease.
-7. A node that a quorum reports as removed campaigns rarely: no leader sends it the configuration
-   without it.
+7. A node that a quorum reports as removed campaigns rarely, because no leader will send that node
+   the configuration that removed it.
 8. The only voter of a configuration that is not known to be committed wins when its own lease has
    ended: the leader that this configuration removes may serve reads until then.
 9. A new leader appends an entry of its term at once, and serves no request until that entry is
@@ -124,11 +125,11 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def on_leader_lost(state: RaftState, peer: PeerId, now: Millis) -> None:
-    """Campaign after the connection to the leader ended, as soon as its lease is over and it is
-    this node's turn.
+    """Campaign after the connection to the leader has ended, as soon as the leader's lease is over
+    and it is this node's turn.
 
-    May be called repeatedly. It has no effect once the leader is heard again: the node then waits
-    for a random timeout as before.
+    May be called repeatedly. The call has no effect once the leader is heard again: the node then
+    waits for a random timeout as before.
     """
     if state.leader is not None or state.known_leader != peer.node_id or state.damage is not None:
         return
@@ -140,8 +141,8 @@ def _turn(state: RaftState) -> int:
     """Return how many reachable voters campaign before this node.
 
     All voters see the connections of a dead leader end at once. One heartbeat interval between two
-    of them is enough for the requests of the first one to arrive; with random delays some would
-    vote for themselves at the same time.
+    voters is enough for the requests of the first voter to arrive. With random delays, some voters
+    would vote for themselves at the same time.
     """
     return sum(voter < state.me and voter in state.connected for voter in state.membership.voters())
 
@@ -208,7 +209,7 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
     if candidate is None or (candidate.term, candidate.pre_vote) != (response.term, response.pre_vote):
         return
     if not state.membership.is_voter(sender):
-        return  # another incarnation, or no longer a voter
+        return  # the sender is another incarnation, or is no longer a voter
     if response.granted and response.last_log_id > state.log.last:
         return  # the request was sent before a crash that lost entries of this log
     if response.granted:
@@ -216,8 +217,8 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
     else:
         candidate.refused[sender] = response.reason
         if response.reason == "log" and not state.seen_greater_log:
-            # A voter with more entries goes first, also if the round goes on because another voter
-            # does not answer.
+            # A voter with more entries should campaign first, even if this round continues because
+            # another voter does not answer.
             state.seen_greater_log = True
             candidate.deadline += state.config.election_timeout_max_ms
     _count(state, candidate, now, out)
@@ -225,7 +226,7 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
 
 def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     if not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now):
-        return  # the only voter of the next configuration: the leader that this one removes may serve reads
+        return  # this node is the only voter of the next configuration, but the removed leader may still serve reads
     configs = state.membership.configs
     refused = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
     if state.me in candidate.granted and has_quorum(configs, candidate.granted):
@@ -251,8 +252,10 @@ def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox
 
 
 def _ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> None:
-    """Repeat the requests after refusals because of a lease. Soon in the first heartbeat interval,
-    as the leases of one dead leader end together; later only if leases alone prevent a majority.
+    """Repeat the requests after refusals because of a lease.
+
+    In the first heartbeat interval the requests are repeated soon, because the leases of one dead
+    leader end together. Later they are repeated only if leases alone prevent a majority.
     """
     heartbeat = state.config.heartbeat_interval_ms
     if now < candidate.started_at + heartbeat:
@@ -262,8 +265,8 @@ def _ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> None
 
 
 def _cause(state: RaftState, candidate: CandidateState) -> str:
-    """Return why an election took place, as far as its winner knows. The leader before it is the one
-    that wrote the last entry.
+    """Return why an election took place, as far as its winner knows. The previous leader is taken
+    to be the node that wrote the last entry.
     """
     before = state.log.last.node_id
     if candidate.leadership_transfer:

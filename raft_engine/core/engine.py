@@ -6,7 +6,7 @@
     network ─────┘                                  └─ callers: Respond, RespondWrites …
 
 The Engine holds no rule. For each event it calls the affected rules in order; a lower layer never
-calls a higher one. Actions that need a durable write wait in `RaftState.pending_io`, and are
+calls a higher layer. Actions that need a durable write wait in `RaftState.pending_io`, and are
 executed here when the write is durable. Frequent events are recognised by `type(…) is`: an
 `isinstance` that fails asks the metaclass of the struct, which takes several times as long.
 Source: openraft `engine/mod.rs`; etcd `raft.go` (`Step`, `Ready`).
@@ -139,7 +139,7 @@ class Engine:
 
     @property
     def needs_followers(self) -> bool:
-        """Whether this node leads, and commits nothing without an answer from another one."""
+        """Whether this node leads, and cannot commit anything without an answer from another node."""
         return self.state.leader is not None and len(self.state.leader.voter_sets[-1]) > 1
 
     @property
@@ -244,8 +244,8 @@ class Engine:
 
     def _on_request(self, event: Request, now: Millis) -> None:
         state, out = self.state, self._out
-        # A follower may be behind, so its `expect` check proves nothing: it answers with the
-        # leader.
+        # A follower may be behind, so its check of `expect` would prove nothing. The follower
+        # answers with the leader's id instead.
         forwards = isinstance(event, MembershipChangeRequested | WriteRequested) and state.leader is None
         refusal = None if forwards else state.unexpected(event.expect)
         if refusal is not None and isinstance(event, WriteRequested):

@@ -97,15 +97,17 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class SnapshotBuilt(msgspec.Struct, frozen=True):
-    """A snapshot is durable. None: the state machine deferred it, or had this `failure`."""
+    """A snapshot is durable. If there is no snapshot, the state machine deferred it, or failed with
+    `failure`.
+    """
 
     meta: SnapshotMeta | None
     failure: str = ""
 
 
 class SnapshotChunkStored(msgspec.Struct, frozen=True):
-    """A chunk was stored, or a gap was found: the first `next_offset` bytes of the snapshot are
-    stored. `complete`: all of them, and verified.
+    """A chunk was stored, or a gap was found. The first `next_offset` bytes of the snapshot are
+    stored. `complete` means that all bytes are stored and verified.
     """
 
     sender: PeerId
@@ -161,11 +163,11 @@ class ClientWritesRequested(msgspec.Struct, frozen=True):
 
 
 class WriteRequested(msgspec.Struct, frozen=True):
-    """One write that is appended only if the state of the leader matches `expect`. `data` None: a
-    blank entry, with `marker` as its data.
+    """One write that is appended only if the state of the leader matches `expect`. If `data` is
+    None, the entry is blank and has `marker` as its data.
 
-    `ticket` is answered when the entry is applied, `commit_ticket` as soon as it is committed;
-    None: no caller waits for that.
+    `ticket` is answered when the entry is applied, and `commit_ticket` as soon as the entry is
+    committed. None means that no caller waits for that answer.
     """
 
     ticket: Ticket
@@ -179,8 +181,8 @@ class WriteRequested(msgspec.Struct, frozen=True):
 class ReadsRequested(msgspec.Struct, frozen=True):
     """All reads of one kind that arrived since the last batch.
 
-    `lease`: the lease of the leader is enough. Otherwise a round of heartbeats confirms the leader
-    (read index).
+    With `lease`, the lease of the leader is enough. Otherwise a round of heartbeats confirms the
+    leader (read index).
     """
 
     tickets: list[Ticket]
@@ -208,7 +210,9 @@ class SnapshotRequested(msgspec.Struct, frozen=True):
 
 
 class PurgeLogRequested(msgspec.Struct, frozen=True):
-    """A request to purge through `upto`. With `strict` it is refused, not clamped to the snapshot."""
+    """A request to purge the log up to and including `upto`. If the snapshot ends earlier, the
+    purge stops there, or the request is refused with `strict`.
+    """
 
     ticket: Ticket
     upto: LogIndex
@@ -237,7 +241,8 @@ class StepDownRequested(msgspec.Struct, frozen=True):
 class AllowNextRevertRequested(msgspec.Struct, frozen=True):
     """A request to give or withdraw the permission to revert.
 
-    With a `ttl_ms` of 0 it is valid until it is used or withdrawn, or leadership is lost.
+    With a `ttl_ms` of 0, the permission is valid until it is used or withdrawn, or leadership is
+    lost.
     """
 
     ticket: Ticket
@@ -262,10 +267,11 @@ class BarrierRequested(msgspec.Struct, frozen=True):
 class MembershipChangeRequested(msgspec.Struct, frozen=True):
     """One change of the members: add learners, set addresses, change voters, remove members.
 
-    `voters`: the wanted set; None: the current one. `add_voters` and `remove_voters` are relative
-    to it, so that two operators may change voters at once. A new voter must be a learner, or be
-    listed in `add_learners`. `retain`: removed voters become learners. `remove_members`: removes
-    voters and learners. `blocking`: answer when added learners have caught up.
+    `voters` is the wanted set, or None to keep the current set. `add_voters` and `remove_voters`
+    are relative to that set, so that two operators may change voters at once. A new voter must be a
+    learner, or be listed in `add_learners`. With `retain`, removed voters become learners.
+    `remove_members` removes both voters and learners. With `blocking`, the answer comes when added
+    learners have caught up.
     """
 
     ticket: Ticket

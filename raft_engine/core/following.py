@@ -6,10 +6,10 @@ Rules:
 2. The commit index follows the leader's up to the last entry that the request has confirmed, not to
    the end of the log.
 3. An acknowledgement is sent when the entries are durable.
-4. A snapshot replaces the log only if the log does not hold the last entry of the snapshot; entries
-   after it are kept.
-5. A node that lacks an entry which it had acknowledged is recovering up to that entry. This is
-   durable before it answers.
+4. A snapshot replaces the log only if the log does not hold the last entry of the snapshot;
+   otherwise the entries after that entry are kept.
+5. A node that lacks an entry which it had acknowledged is recovering up to that entry. The node
+   stores this fact durably before it answers.
 Source: Raft paper 5.3, 7; openraft `engine/handler/following_handler/`.
 """
 
@@ -44,8 +44,8 @@ from raft_engine.types.vote import Vote
 def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, now: Millis, out: Outbox) -> None:
     """Handle entries or a heartbeat from a leader."""
     if not _follow(state, sender, request.vote, now, out):
-        # The refusal belongs to no session: the sender may lead again by now, with a session of
-        # this number.
+        # The refusal names no session, because the sender may lead again by now and have a new
+        # session with the same number.
         refusal = AppendResponse(state.vote, 0, False, request.round, False, BEFORE_LOG, request.prev, state.log.last)
         state.when_flushed(SendWhenFlushed(sender, refusal))
         return
@@ -109,7 +109,7 @@ def _take(state: RaftState, sender: PeerId, request: AppendRequest, out: Outbox)
 
 
 def _new_entries(state: RaftState, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """Return the entries from the first one that the log does not hold."""
+    """Return the first entry that the log does not hold, and all entries after it."""
     for position, entry in enumerate(entries):
         if entry.index > state.log.purged.index and not state.log.has(entry.log_id):
             return entries[position:]
@@ -152,7 +152,7 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
         _answer_chunk(state, sender, 0, chunk.round, chunk.meta, 0, out, installed=False)
         return
     if chunk.meta.last_log_id.term > chunk.vote.term:
-        # Such a snapshot cannot exist. Installed, it would make the log later than every vote
+        # Such a snapshot cannot exist. If it were installed, the log would be later than every vote
         # (openraft issue 1892).
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
@@ -222,7 +222,7 @@ def _answer_chunk(
     *,
     installed: bool,
 ) -> None:
-    """Send the answer when all writes so far are durable, as it acknowledges them."""
+    """Send the answer when all writes so far are durable, because the answer acknowledges those writes."""
     response = SnapshotChunkResponse(
         state.vote, session, round_, meta.snapshot_id, next_offset, installed, meta.last_log_id if installed else BEFORE_LOG
     )

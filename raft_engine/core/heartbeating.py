@@ -1,7 +1,7 @@
 """A heartbeat round that an operator requests.
 
-The answer lists the nodes that answered. It works with automatic heartbeats switched off, and does
-not change their schedule.
+The answer lists the nodes that answered. The round works with automatic heartbeats switched off,
+and does not change their schedule.
 Source: openraft `raft/trigger.rs` (`heartbeat`), `core/heartbeat/`.
 """
 
@@ -18,7 +18,7 @@ from raft_engine.types.outcomes import TriggerOutcome
 
 
 def on_heartbeat_requested(state: RaftState, event: HeartbeatRequested, now: Millis, out: Outbox) -> None:
-    """Send one heartbeat to every target and wait for the reachable ones."""
+    """Send one heartbeat to every target, and wait for the reachable targets."""
     leader = state.leader
     if leader is None:
         out.respond(event.ticket, state.refuse_not_leader())
@@ -45,7 +45,7 @@ def answer(state: RaftState, out: Outbox) -> None:
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over with the nodes that answered so far."""
+    """Answer the callers whose wait is over, naming the nodes that have answered so far."""
     leader = state.leader
     if leader is None:
         return

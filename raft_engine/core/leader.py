@@ -21,8 +21,8 @@ from raft_engine.types.vote import Vote
 class PendingRead:
     """Reads that wait for a round to be confirmed.
 
-    `number` identifies them at the node that serves them: this one if `requester` is None,
-    otherwise that follower.
+    `number` identifies the reads at the node that serves them. That is this node if `requester` is
+    None, and otherwise the follower `requester`.
     """
 
     number: int
@@ -88,8 +88,9 @@ class LeaderState:
     """The voters among which a quorum is counted. None means this node, whose own state holds
     its progress."""
     is_settled: bool = False
-    """The members need no further step (`membership_change.on_progress`). Invariant: true only if
-    `find_settled` returns true."""
+    """Whether the membership needs no further step (`membership_change.on_progress`). Invariant:
+    true only if `find_settled` returns true.
+    """
     round: int = 0
     round_sent_at: dict[int, Millis] = field(default_factory=dict)
     reads: list[PendingRead] = field(default_factory=list)
@@ -100,8 +101,9 @@ class LeaderState:
     changes: list[PendingChange] = field(default_factory=list)
     transfer: Transfer | None = None
     lease_given_up: bool = False
-    """A node was asked to campaign without regard to leases. It may do so at any time in this term,
-    so this leader serves no read by lease."""
+    """Whether a node was asked to campaign without regard to leases. That node may campaign at any
+    time in this term, so this leader serves no read by lease.
+    """
     has_no_successor: bool = False
     """This leader is damaged, and no fitter voter is ready to take over."""
     removed_at: Millis | None = None

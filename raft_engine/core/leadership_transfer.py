@@ -1,4 +1,4 @@
-"""Transfer of leadership, and its end when the target does not take over.
+"""Transfers leadership, and ends the transfer if the target does not take over.
 
 Rules:
 1. The target must be another voter, remain one, be reachable and not fenced, and be close enough to
@@ -7,8 +7,8 @@ Rules:
    lease.
 3. The target campaigns only when it holds every entry of the leader.
 4. Reads, and writes held when the target campaigns, wait until the new leader is known, so that
-   their callers are sent to it. Requests at other nodes are sent to the old leader until then,
-   which holds them likewise.
+   their callers are sent to the new leader. Until then, requests at other nodes are sent to the old
+   leader, which holds those requests too.
 5. If no node takes over within one election timeout, the leader serves requests again and reports
    the failure. In this term it serves no more reads by lease, as the target may still be elected
    without regard to leases.
@@ -185,7 +185,7 @@ def on_leader_known(state: RaftState, out: Outbox) -> None:
 
 
 def expire_waiter(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer a caller whose wait is over that the result is open."""
+    """Tell a caller whose wait is over that the result of the transfer is not known yet."""
     waiter = state.transfer_waiter
     if waiter is not None and now >= waiter.deadline:
         state.transfer_waiter = None

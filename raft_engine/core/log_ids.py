@@ -38,8 +38,8 @@ class LogIdList:
         self._nodes: list[NodeId] = [node_id for _, _, node_id in runs]
 
     def get(self, index: int) -> LogId | None:
-        """Return the id at `index`, which may be the purge point itself; None: purged or beyond the
-        end.
+        """Return the id at `index`, which may be the purge point itself. Return None if the index
+        is purged or beyond the end.
         """
         if index == self.last.index:
             return self.last
@@ -88,7 +88,7 @@ class LogIdList:
         self.sizes.add(upto, size_bytes)
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries that follow the last one. Their terms do not decrease."""
+        """Add entries that follow the last entry. Their terms must not decrease."""
         one_run = entries[0].term == entries[-1].term
         runs = [entries] if one_run else [list(run) for _, run in groupby(entries, attrgetter("term"))]
         for run in runs:

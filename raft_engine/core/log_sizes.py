@@ -70,15 +70,15 @@ class LogSizes:
             del self._last[:gone], self._upto[:gone]
 
     def total_at(self, index: int) -> int:
-        """Return the value of `total` after the entry at `index`, or after a later one of the same
-        step.
+        """Return the value of `total` after the entry at `index`, or after a later entry of the
+        same step.
         """
         at = bisect_left(self._last, index)
         return self._upto[at] if at < len(self._upto) else self.total
 
     def end_of_surplus(self, upto: int, bytes_max: int) -> int:
-        """Return the last entry to purge so that at most `bytes_max` remain of those up to `upto`;
-        0: none.
+        """Return the last entry to purge so that at most `bytes_max` of the entries up to `upto`
+        remain. Return 0 if nothing needs to be purged.
         """
         surplus_upto = self.total_at(upto) - bytes_max
         if surplus_upto <= self._purged:

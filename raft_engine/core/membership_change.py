@@ -5,12 +5,12 @@ Rules:
    bug of single-server changes).
 2. A voter must have been a learner that caught up.
 3. A change of voters takes two entries: the joint configuration, which needs both quorums, and,
-   once that is committed, the new one. The leader at that time appends the second, so every change
-   is completed.
+   once that is committed, the new configuration. The node that leads at that time appends the
+   second entry, so every change is completed.
 4. A leader that is no longer a voter serves requests until its removal is committed, then transfers
    leadership and steps down.
-5. The new incarnation of a node that returned blank replaces the old one in the same way: it joins
-   as a learner, then a joint change exchanges the incarnation.
+5. The new incarnation of a node that returned blank replaces the old incarnation in the same way:
+   it joins as a learner, then a joint change exchanges the incarnation.
 Source: dissertation 4.1, 4.2.2, 4.3; openraft `engine/handler/`, `membership/`; etcd `confchange/`.
 """
 
@@ -88,8 +88,8 @@ def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | No
 
 
 def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequested) -> Membership | Refusal | None:
-    """Return the configuration to append first, which is joint if voters change. None: no change is
-    requested.
+    """Return the configuration to append first, which is joint if voters change. Return None if no
+    change is requested.
     """
     now = state.membership
     learners, nodes = dict(now.learners), dict(now.nodes)
@@ -149,8 +149,8 @@ def _voter_set(
 
 
 def _what_it_lacks(state: RaftState, progress: Progress | None) -> str:
-    """Return why a learner must not become a voter yet, or nothing. A blank voter grants no vote,
-    so a quorum that needs it could elect no leader.
+    """Return why a learner must not become a voter yet, or nothing if it may. A blank voter grants
+    no vote, so a quorum that needs that voter could elect no leader.
     """
     if progress is None or not progress.matching:
         return "has no entries yet"
@@ -191,8 +191,8 @@ def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
     if leader is None or effective.log_id.index > state.committed or state.committed < leader.first_index:
         return
     membership = effective.membership
-    # Once the target of a transfer is asked to campaign, a new entry that it lacks would make the
-    # others refuse it. The next leader takes the remaining steps.
+    # Once the target of a transfer is asked to campaign, a new entry that the target lacks would
+    # make the other voters refuse the target. The next leader takes the remaining steps.
     handed_over = leader.transfer is not None and leader.transfer.requested
     if membership.is_joint:
         if not handed_over:
@@ -231,7 +231,7 @@ def is_at_line_rate(state: RaftState, progress: Progress) -> bool:
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over that the change continues."""
+    """Tell the callers whose wait is over that the change continues."""
     leader = state.leader
     if leader is None:
         return
@@ -263,8 +263,8 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
     """Let the best successor take over from this leader, whose removal as a voter is
     committed.
 
-    Writes are held while that voter catches up, as in any transfer: under a steady load it never
-    would otherwise. A failed attempt is repeated with the next answer.
+    Writes are held while that voter catches up, as in any transfer. Otherwise, under a steady load,
+    the voter would never catch up. A failed attempt is repeated with the next answer.
     """
     if leader.removed_at is None:
         leader.removed_at = now
@@ -306,7 +306,8 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
     """Take the next step to re-admit the new incarnation of a node: add it as a learner, if the
     operator allowed it, then make the joint change.
 
-    The configuration itself shows that a re-admission has begun, so any later leader completes it.
+    The configuration itself shows that a re-admission has begun, so any later leader completes the
+    re-admission.
     """
     for node_id, incarnation in sorted(membership.learners.items()):
         target = leader.progress.get(PeerId(node_id, incarnation))

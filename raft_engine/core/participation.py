@@ -1,4 +1,4 @@
-"""Which processes count: for votes, acknowledgements, reads, leases and barriers alike.
+"""Decides which processes count for votes, acknowledgements, reads, leases and barriers.
 
 Rules:
 1. Only the incarnation that the configuration names counts (`Membership.is_voter`, checked wherever
@@ -6,11 +6,11 @@ Rules:
 2. A process that is known to run on an older copy of its data directory is excluded: its messages
    are ignored, and its earlier answers no longer count. Every node keeps track of this, not only
    the leader.
-3. A node excludes itself if a peer reported this about it, or if it cannot know whether its
-   directory is a copy. It then does not participate.
+3. A node excludes itself if a peer reports that the node runs on an older copy, or if it cannot
+   know whether its directory is a copy. The node then does not participate.
 4. A node that lost entries or votes it had acknowledged is recovering: it votes only for candidates
-   that hold them, and neither leads nor serves reads before it holds them again. Its new
-   acknowledgements count.
+   that hold those entries, and neither leads nor serves reads before it holds those entries again.
+   Its new acknowledgements count.
 5. A leader excludes a target that lacks acknowledged entries until an operator allows the loss
    (`Progress.counts`).
 Source: docs/decisions (8, 9, 17); incarnations and crash vectors as in Viewstamped Replication
@@ -44,7 +44,7 @@ def exclude(state: RaftState, peer: PeerId, why: str) -> None:
 
 
 def admit(state: RaftState, peer: PeerId) -> None:
-    """Readmit `peer`: the process that answers is the one that the cluster knows."""
+    """Readmit `peer`, because the process that answers is the process that the cluster knows."""
     state.excluded.pop(peer, None)
 
 
@@ -62,7 +62,8 @@ def end_recovery(state: RaftState, out: Outbox) -> None:
     """End the recovery of this node once it durably holds what it had lost.
 
     An entry that was never committed may not exist any more. A committed entry of a later term
-    replaces it: the leader of that term had every entry committed before.
+    replaces such an entry, because the leader of that term had every entry that was committed
+    earlier.
     """
     recovery = state.recovery
     if recovery is None:

@@ -6,8 +6,8 @@
     REVERTED   it lacks acknowledged entries without permission: it counts for no quorum
 
 A session groups requests with their answers. Whenever requests in flight become meaningless
-(connection lost, conflict, permission given), a new session begins and answers of older ones are
-ignored.
+(connection lost, conflict, permission given), a new session begins and answers of older sessions
+are ignored.
 Source: dissertation 10.2.1; etcd `tracker/progress.go`; openraft `progress/entry/`; docs of the
 revert permission.
 """
@@ -45,19 +45,20 @@ class Inflight(msgspec.Struct, gc=False):
 
 @dataclass(slots=True)
 class Progress:
-    """Invariant: matching < next; matching <= promised.
+    """The replication progress of one target. Invariant: matching < next; matching <= promised.
 
-    matching: the last entry that is durable there and counted. promised: the highest index that it
-    ever acknowledged to this leader; if it turns out to lack an entry at or below, it lost a part
-    of its log.
+    `matching` is the last entry that is durable on the target and counted. `promised` is the
+    highest index that the target ever acknowledged to this leader. If the target turns out to lack
+    an entry at or below `promised`, it has lost a part of its log.
     """
 
     peer: PeerId
     session: int
     next: int
     sent_upto: int = 0
-    """The highest index of this leader's term that the target can hold: sent since, or present when
-    this object was created."""
+    """The highest index of this leader's term that the target can hold. Such entries were either
+    sent to the target, or already existed when this object was created.
+    """
     mode: Mode = Mode.PROBE
     matching: int = 0
     promised: int = 0
@@ -67,15 +68,17 @@ class Progress:
     committed_sent: int = 0
     acked_round: int = 0
     acked_at: Millis = NEVER
-    """When the newest answered round was sent. The target followed no other node since."""
+    """When the newest answered round was sent. The target has followed no other node since then."""
     heard_at: Millis | None = None
     armed_until: Millis | None = None
     armed_upto: int = 0
-    """The value of `promised` when the permission was given, which covers no later loss."""
+    """The value of `promised` when the permission to revert was given. The permission does not
+    cover the loss of later entries.
+    """
     awaits_answer: bool = False
     """A newly connected target gets no entries before it has reported the end of its log."""
     is_spare: bool = False
-    """The quorum did not need its last acknowledgement."""
+    """Whether the quorum was reached without the target's last acknowledgement."""
     replaced_by: str = ""
     rolled_back: str = ""
     """Why the process that answers for this node must not count."""
@@ -83,12 +86,12 @@ class Progress:
     snapshot_offset: int = 0
     snapshot_sent_at: Millis | None = None
     fitness: int = 0
-    """The `Fitness` in its last answer."""
+    """The `Fitness` in the target's last answer."""
     transfer_failed_at: Millis = NEVER
 
     @property
     def counts(self) -> bool:
-        """Whether its answers count for a quorum."""
+        """Whether the target's answers count for a quorum."""
         return self.mode is not Mode.REVERTED
 
     def is_armed(self, now: Millis) -> bool:

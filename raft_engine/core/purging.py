@@ -1,13 +1,14 @@
 """Purge log entries that a snapshot covers.
 
 Rules:
-1. Entries beyond the snapshot are never purged: an operator's request is clamped to it, and the
-   reply says so.
-2. A leader defers the purge while a request in flight to a target needs the entries. It sends no
-   new request that needs them, so the wait ends with the answer or with the connection.
+1. Entries beyond the snapshot are never purged: an operator's request is clamped to the snapshot,
+   and the reply says so.
+2. A leader defers the purge while a request in flight to a target needs the entries. The leader
+   sends no new request that needs those entries, so the wait ends with the answer or with the
+   connection.
 3. `max_in_snapshot_log_to_keep` and `purge_batch_size` limit the policy, not an operator's request.
 4. After a point, the policy keeps the entries that follow a snapshot in transfer, within the limit
-   in bytes. Otherwise its target would need the next one at once.
+   in bytes. Otherwise the target of that transfer would need the next snapshot at once.
 Source: openraft `engine/engine_impl.rs` (`trigger_purge_log`), `engine/handler/log_handler/`,
 `replication_handler/`.
 """
@@ -48,7 +49,7 @@ def by_policy(state: RaftState, out: Outbox) -> None:
     """After a snapshot, purge what it covers except for entries that slow followers may still need.
 
     The number of kept entries is limited, and so is their size: by the setting or by the size of
-    the snapshot, whichever is larger. Beyond that a snapshot is cheaper to send.
+    the snapshot, whichever is larger. Beyond that size, a snapshot is cheaper to send.
     """
     covered = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
@@ -104,8 +105,8 @@ def on_purge_flushed(state: RaftState, upto: LogId, out: Outbox) -> None:
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over with the nodes that defer the purge, which remains
-    scheduled.
+    """Answer the callers whose wait is over, naming the nodes that defer the purge. The purge
+    remains scheduled.
     """
     for waiter in [waiter for waiter in state.purge_waiters if now >= waiter.deadline]:
         state.purge_waiters.remove(waiter)

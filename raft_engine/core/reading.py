@@ -7,10 +7,11 @@ Rules:
 3. Lease: the commit index at once, while the answers of a quorum are younger than the lease less
    the possible clock drift. Not during a transfer of leadership, nor later in a term in which a
    node was asked to take over.
-4. A follower asks its leader for the index and waits until it has applied it. The answer serves
-   every read that was waiting when the follower asked; later ones share the next request.
+4. A follower asks its leader for the index and waits until it has applied the log up to that index.
+   The answer serves every read that was waiting when the follower asked; later reads share the next
+   request.
 5. A node that is recovering, excluded or out of service (`damage`) serves no read.
-Reads share rounds: those that arrive during a round wait for the next.
+Reads share rounds: reads that arrive during a round wait for the next round.
 Source: dissertation 6.4; openraft `raft/linearizable_read/`; etcd `read_only.go`.
 """
 
@@ -66,8 +67,8 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
 
 
 def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = False) -> None:
-    """Request the index for every waiting read. Unless `again`, not while this leader has a request
-    to answer.
+    """Request the read index for every waiting read. Unless `again` is set, send no request while
+    the same leader still has to answer an earlier request.
     """
     if state.read_question and state.read_asked_of == state.known_leader and not again:
         return
@@ -89,8 +90,8 @@ def on_read_index_request(state: RaftState, sender: PeerId, request: ReadIndexRe
 def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: Millis, out: Outbox) -> None:
     """Set the index of all reads that were waiting when the leader was asked.
 
-    Only the answer to the current request counts: an earlier one, or one from before a restart, may
-    be out of date.
+    Only the answer to the current request counts. An answer to an earlier request, or to a request
+    from before a restart, may be out of date.
     """
     if response.request_id != state.read_question or not state.read_question:
         return
@@ -178,8 +179,8 @@ def _answer(state: RaftState, number: int, requester: PeerId | None, index: int,
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the reads whose wait is over, and repeat the request to the leader if it or its answer
-    may be lost.
+    """Answer the reads whose wait is over. Repeat the request to the leader if the request or its
+    answer may have been lost.
     """
     if not state.read_waiters:
         return

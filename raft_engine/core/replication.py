@@ -1,17 +1,18 @@
 """Replication: the leader appends entries, sends them, counts acknowledgements and backs off.
 
 Rules:
-1. Only entries of the leader's own term are committed by counting; earlier ones with them (Figure 8
-   of the paper).
-2. The leader's own copy counts when it is durable, like that of any voter.
+1. Only entries of the leader's own term are committed by counting. Earlier entries are committed
+   along with them (Figure 8 of the paper).
+2. The leader's own copy counts when it is durable, like the copy of any voter.
 3. The answer of a target counts only in the session of its request, and only for the incarnation
    that the configuration names.
 4. A target that lacks an entry which it acknowledged has lost a part of its log. With permission
    its replication starts over; otherwise it is excluded from every quorum. The commit index never
    decreases.
 5. If a target holds entries of this leader's term that this leader never sent, another run of this
-   node led the term: its disk or memory was restored from an older state. It stops. To detect this,
-   a target reports the end of its log after it connects, before it is sent entries.
+   node led the term. This node's disk or memory was then restored from an older state, so the node
+   stops. To detect this, a target reports the end of its log after it connects, before it is sent
+   entries.
 Source: Raft paper 5.3, 5.4.2; dissertation 10.2; etcd `tracker/`; openraft
 `engine/handler/replication_handler/`.
 """
@@ -119,8 +120,8 @@ def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusa
 
 
 def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes], now: Millis, out: Outbox) -> int:
-    """Append one entry of the current term for each of `payloads`, send them, and return the index
-    of the first one.
+    """Append one entry of the current term for each of `payloads`, send the entries, and return the
+    index of the first entry.
     """
     leader = state.leader
     assert leader is not None
@@ -143,14 +144,14 @@ def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes
 
 
 def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
-    """Commit the entries that a quorum holds, if the last one is of this term."""
+    """Commit the entries that a quorum holds, if the last of them belongs to this term."""
     if state.committed == state.log.last.index:
         return
     own = state.flushed
     if not _has_holders(leader, own, state.committed + 1):
         return
     agreed = state.committed + 1
-    if agreed < state.log.last.index or len(leader.voter_sets) > 1:  # else that was the whole count
+    if agreed < state.log.last.index or len(leader.voter_sets) > 1:  # otherwise the quick test was already the whole count
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
         agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
@@ -165,8 +166,8 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
 
 
 def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
-    """Return whether a majority of the newest voters holds `index`: a quick test before the whole
-    count, as half of all reports commit nothing.
+    """Return whether a majority of the newest voters holds `index`. This is a quick test before the
+    whole count, because half of all reports commit nothing.
     """
     voters, holders = leader.voter_sets[-1], 0
     for target in voters:
@@ -179,8 +180,8 @@ def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
 
 
 def sync_targets(state: RaftState, leader: LeaderState) -> None:
-    """Create and remove targets so that each other member of the effective configuration has one,
-    and update `voter_sets`.
+    """Create and remove targets so that there is one target for each other member of the effective
+    configuration, and update `voter_sets`.
     """
     membership = state.membership
     members = membership.members() - {state.me}
@@ -233,7 +234,7 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
 def start_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox, *, spare_ms: Millis = 0) -> int:
     """Send every target a heartbeat of a new round and return the number of the round.
 
-    `spare_ms`: skip targets that answered within this time; entries carry the round as well
+    Targets that answered within `spare_ms` are skipped, because entries carry the round as well
     (openraft `heartbeat_min_interval`).
     """
     leader.round += 1
@@ -248,8 +249,8 @@ def start_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox,
 def _send_heartbeat(
     state: RaftState, leader: LeaderState, progress: Progress, out: Outbox, *, wants_answer: bool = True
 ) -> None:
-    """Send a heartbeat whose `prev` is the last acknowledged entry, so that a target that lost it
-    reports a conflict.
+    """Send a heartbeat whose `prev` is the last acknowledged entry, so that a target that has lost
+    that entry reports a conflict.
     """
     prev = state.log.get(progress.matching) or BEFORE_LOG
     committed = LogIndex(min(state.committed, prev.index))
@@ -269,8 +270,8 @@ def ship_snapshot(state: RaftState, leader: LeaderState, progress: Progress, now
 
 
 def send_chunk(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
-    """Send the chunk at the offset of the target, unless this node is damaged. The transfer then
-    starts over after each timeout.
+    """Send the chunk at the target's offset, unless this node is damaged. On a damaged node, the
+    transfer starts over after each timeout.
     """
     assert progress.snapshot is not None
     progress.snapshot_sent_at = now
@@ -287,8 +288,8 @@ def send_chunk(state: RaftState, leader: LeaderState, progress: Progress, now: M
 
 
 def current_target(state: RaftState, sender: PeerId, session: int) -> Progress | None:
-    """Return the target that an answer belongs to; None: the answer is stale, or its sender is no
-    target.
+    """Return the target that an answer belongs to, or None if the answer is stale or its sender is
+    not a target.
     """
     if state.leader is None:
         return None
@@ -324,7 +325,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
 
 def _is_spare(leader: LeaderState, progress: Progress) -> bool:
     """Return whether a quorum of other nodes holds what this target has just acknowledged. The
-    leader counts even before its sync, as it answers no write without that.
+    leader counts even before its own sync, because it answers no write before that sync anyway.
     """
     for voters in leader.voter_sets:
         holders = 0
@@ -345,8 +346,8 @@ def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> st
 
 
 def _notice_installed(state: RaftState, progress: Progress, meta: SnapshotMeta, out: Outbox) -> None:
-    """End the transfer of a snapshot if the target holds all its entries: the answer that reported
-    this was lost (etcd `maybeUpdate`).
+    """End the transfer of a snapshot if the target holds all entries of the snapshot. In that case,
+    the answer that reported the installation was lost (etcd `maybeUpdate`).
     """
     if progress.matching >= meta.last_log_id.index:
         out.report("snapshot_transfer_finished", f"{meta.last_log_id}", progress.peer.node_id)
@@ -492,8 +493,8 @@ def void_session(state: RaftState, progress: Progress) -> None:
 
 
 def quorum_acked_at(leader: LeaderState, now: Millis) -> Millis:
-    """Return when the newest round was sent that a quorum has answered; `now` for a single voter,
-    -inf for never.
+    """Return the sending time of the newest round that a quorum has answered. The result is `now`
+    for a single voter, and -inf if no quorum has ever answered.
     """
     acked = [
         [now if target is None else target.acked_at if target.counts else NEVER for target in voters]

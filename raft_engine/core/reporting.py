@@ -108,8 +108,10 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
 
 
 def _has_removed_itself(state: RaftState) -> bool:
-    """Return whether this node committed its own removal as the leader. Such a node never campaigns, so no
-    voter reports the removal to it. A later node of its id that replays that entry has a leader.
+    """Return whether this node, as the leader, committed its own removal.
+
+    Such a node never campaigns, so no voter reports the removal to it. A later node with the same
+    id may replay that entry too, but that node has a leader.
     """
     me, stored = state.me.node_id, state.effective
     is_own = stored.log_id.node_id == me and stored.log_id.index <= state.committed

@@ -1,10 +1,10 @@
 """Detects that the memory of this process was restored to an earlier moment.
 
 A process knows the last entry up to which it led a term. If another node holds a later entry that
-this one proposed in that term, its machine was restored from memory meanwhile. It then lacks
-entries, and may have written others with the same indexes. A leader detects this at the first
-answer of a follower (`replication`), a former leader at the first later entry of its own that it
-sees. The rule is number 6 in docs/decisions, 17.
+this node proposed in that term, this node's memory was restored meanwhile. This node then lacks
+entries, and may have written other entries with the same indexes. A leader detects this at the
+first answer of a follower (`replication`). A former leader detects it when it first sees such a
+later entry of its own. The rule is number 6 in docs/decisions, 17.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
 """The permission for one node to return with less than it acknowledged.
 
 Rules:
-1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is used,
-   when it expires, or when the leader changes. It covers only the entries that the node had
-   acknowledged by then, and a later acknowledgement ends it. So give it after the node has stopped.
-2. It discards the acknowledgements of the node so far and begins a new session. The commit index
-   stays.
-3. It may be given before or after the loss is detected: a fenced node is re-admitted at once.
+1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is
+   used, when it expires, or when the leader changes. The permission covers only the entries that
+   the node had acknowledged when it was given, and a later acknowledgement ends the permission. So
+   give the permission after the node has stopped.
+2. The permission discards the acknowledgements of the node so far and begins a new session. The
+   commit index stays.
+3. The permission may be given before or after the loss is detected: a fenced node is re-admitted at
+   once.
 Source: openraft `raft/trigger.rs` (`allow_next_revert`), `progress/entry/update.rs`.
 """
 

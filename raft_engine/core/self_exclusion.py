@@ -44,7 +44,7 @@ def on_copy_confirmed(state: RaftState, event: CopyConfirmed, now: Millis, out: 
         state.recovery = event.hard_state.recovery
         save(state, event.hard_state.vote, out)
         state.known_leader = None
-        # as after a start: the lost state may hold a promise of this length
+        # As after a start, the lost state may have held a promise to a leader that lasts this long.
         state.promised_until = now + state.config.leader_lease_ms
         state.election_deadline = now + state.election_timeout()
         end_recovery(state, out)

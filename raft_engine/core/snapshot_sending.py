@@ -45,7 +45,7 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
 
 
 def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox) -> None:
-    """Send the state that was opened for a target, if that still waits for the data of a point."""
+    """Send the state that was opened for a target, if the target still waits for the data of a point."""
     leader = state.leader
     progress = leader.progress.get(event.target) if leader is not None else None
     point = progress.snapshot if progress is not None else None
@@ -57,7 +57,7 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
 
 
 def on_send_failed(state: RaftState, event: SnapshotSendFailed, now: Millis, out: Outbox) -> None:
-    """Start over with the newest snapshot: the one being sent was replaced or removed."""
+    """Start over with the newest snapshot, because the snapshot being sent was replaced or removed."""
     progress = current_target(state, event.target, event.session)
     if progress is not None and state.leader is not None and progress.mode is Mode.SNAPSHOT:
         out.report("snapshot_transfer_restarted", event.reason, event.target.node_id, warning=True)

@@ -1,21 +1,24 @@
-"""When a snapshot is built, and what follows a finished one.
+"""Decides when a snapshot is built, and what happens after a snapshot is finished.
 
 Rules:
-1. One build at a time. A request during a build waits for it; if that snapshot does not cover
-   enough, another one is built.
-2. A finished snapshot is used only if it is newer: another one may have been installed meanwhile.
+1. One build at a time. A request during a build waits for that build. If that snapshot does not
+   cover enough, another snapshot is built.
+2. A finished snapshot is used only if it is newer: another snapshot may have been installed
+   meanwhile.
 3. After every new snapshot the policy may purge the log.
-4. Builds by policy take a small share of the time: after each one the policy pauses in proportion
-   to its duration. Otherwise a large state under a high load would be rewritten continuously. An
-   operator's request does not wait for the pause.
+4. Builds by policy take a small share of the time: after each build, the policy pauses in
+   proportion to its duration. Otherwise a large state under a high load would be rewritten
+   continuously. An operator's request does not wait for the pause.
 5. The log is also bounded in bytes: by the larger of a setting and the size of the last snapshot,
    so that snapshots are written no faster than the log. At twice that bound the next build does not
    wait for the pause.
 6. A point takes almost no time, but the purge after it makes a lagging follower need the whole
-   state. So the pause after it follows its size, and a large state keeps a long log.
-7. With fewer than three voters no node can be rejoined, so each needs a full snapshot as the second
-   copy of its state. After the removal of a voter it replaces its point at once. After a restore it
-   waits a moment, and for the whole pause if learners show that the cluster is growing.
+   state. So the pause after a point depends on the size of the state, and a large state keeps a
+   long log.
+7. With fewer than three voters no node can be rejoined, so each node needs a full snapshot as the
+   second copy of its state. After the removal of a voter the node replaces its point at once. After
+   a restore, the node waits a moment, and for the whole pause if learners show that the cluster is
+   growing.
 8. A damaged node of such a cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
@@ -36,7 +39,9 @@ PAUSE_PER_BUILD = 19
 """The pause after a build by policy, in multiples of its duration: builds take at most 5 % of the
 time."""
 POINT_BYTES_PER_MS = 10_000
-"""A point counts as a build at this speed, which is about that of a full snapshot beside writes."""
+"""A point counts as a build at this speed, which is about the speed of building a full snapshot
+during writes.
+"""
 GROWTH_WAIT_MS = 10_000
 """How long a restored node waits for the first learner."""
 
@@ -129,7 +134,9 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
 
 
 def resume(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers that the newest snapshot satisfies; build another for the others."""
+    """Answer the callers that the newest snapshot satisfies, and build another snapshot for the
+    other callers.
+    """
     waiting = []
     for waiter in state.snapshot_waiters:
         if waiter.need <= state.snapshot.last_log_id.index:
@@ -142,7 +149,7 @@ def resume(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over that the build continues."""
+    """Tell the callers whose wait is over that the build continues."""
     for waiter in [waiter for waiter in state.snapshot_waiters if now >= waiter.deadline]:
         state.snapshot_waiters.remove(waiter)
         effective: dict[str, object] = {"upto": waiter.need}

@@ -37,7 +37,8 @@ class Restored(msgspec.Struct, frozen=True):
     """The stored state at start. `applied` is the last entry in the state machine, from a snapshot
     or by its own storage.
 
-    `memberships`: those in the live log, in order; `runs`: (first index, term, node id).
+    `memberships` are the memberships in the live log, in order. Each of `runs` is (first index,
+    term, node id).
     """
 
     hard_state: HardState = HardState()
@@ -48,14 +49,15 @@ class Restored(msgspec.Struct, frozen=True):
     snapshot: SnapshotMeta = NO_SNAPSHOT
     applied: LogId = BEFORE_LOG
     excluded: str = ""
-    """Why this node must not participate; empty: it may."""
+    """Why this node must not participate, or an empty string if it may."""
     stretches: tuple[tuple[int, int], ...] = ()
     """The size of the log: see `LogSizes`."""
 
 
 READ_IDS: Final = 1 << 40
 
-# Actions that wait until the log is durable. Each is executed when the write with its number is.
+# Actions that wait until the log is durable. Each action is executed when the write with its number
+# is durable.
 
 
 @final
@@ -171,8 +173,9 @@ class RaftState:
     apply_submitted: int
     snapshot: SnapshotMeta
     memberships: list[StoredMembership]
-    """Configurations, starting with the newest one known to be committed; the last one is effective
-    (dissertation 4.1)."""
+    """The configurations, starting with the newest configuration that is known to be committed. The
+    last configuration is effective (dissertation 4.1).
+    """
     recovery: Recovery | None
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
     damage: Damage | None = None
@@ -188,16 +191,19 @@ class RaftState:
     leader."""
     promised_to: NodeId | None = None
     promised_until: Millis = 0.0
-    """Until then this node votes for no candidate but `promised_to`, as that leader may serve reads
-    by this promise. It remains valid when this node forgets the leader or campaigns, and after a
-    restart, when the leader is unknown."""
+    """Until this time, this node votes for no candidate except `promised_to`, because that leader
+    may serve reads based on this promise. The promise remains valid when this node forgets the
+    leader or campaigns, and after a restart, when the leader is unknown.
+    """
     election_deadline: Millis = 0.0
     seen_greater_log: bool = False
     is_removed: bool = False
     """A quorum of the known voters reports that this node is no longer a member."""
     refused_term: int = 0
-    """The latest term in which this node refused a candidate that lacks entries. Its own next
-    campaign uses a later term, as that candidate has already voted for itself in this one."""
+    """The latest term in which this node refused a candidate that lacks entries. This node's next
+    campaign uses a later term, because that candidate has already voted for itself in the refused
+    term.
+    """
     ticked_at: Millis = 0.0
     woke_at: Millis = float("-inf")
     """When this node last noticed that it had been suspended or starved. Messages that arrived
@@ -206,13 +212,15 @@ class RaftState:
     """The end of the log when this process last stopped leading."""
     connected: set[PeerId] = field(default_factory=set)
     excluded: dict[PeerId, str] = field(default_factory=dict)
-    """The nodes that count for no quorum, with the reason; also this node while it must not take
-    part. Rules and writers are in `participation`."""
+    """The nodes that count for no quorum, with the reason. This node is included while it must not
+    participate. `participation` has the rules, and the code that changes this field.
+    """
     last_io: int = 0
     flushed_io: int = 0
     pending_io: deque[tuple[int, FlushAction]] = field(default_factory=deque)
-    """Actions by the number of the write that they wait for. The Engine executes them when
-    `flushed_io` reaches it."""
+    """The waiting actions, by the number of the write that they wait for. The Engine executes an
+    action when `flushed_io` reaches that number.
+    """
     last_session: int = 0
     writes: deque[tuple[int, Ticket]] = field(default_factory=deque)
     """(index, ticket) of writes appended here that are not applied. They are kept when leadership
@@ -223,7 +231,9 @@ class RaftState:
     """The writes held by this node when it transferred its leadership, and those that arrive before
     the next leader is known."""
     purge_upto: LogId = BEFORE_LOG
-    """Purging is scheduled or done up to here: no entry at or below is read any more."""
+    """The index up to which purging is scheduled or done. No entry at or below this index is read
+    any more.
+    """
     purge_submitted: LogId = BEFORE_LOG
     purged: LogId = BEFORE_LOG
     """Durably purged up to here."""
@@ -243,10 +253,11 @@ class RaftState:
     transfer_waiter: TransferWaiter | None = None
     read_waiters: dict[int, ReadWaiter] = field(default_factory=dict)
     last_read_id: int = 0
-    """Starts at a random number, so that no answer to a request from before a restart matches a
-    current one."""
+    """The id of the latest read. The ids start at a random number, so that no answer to a request
+    from before a restart matches a current request.
+    """
     read_question: int = 0
-    """The last read in the request to the leader; 0: no request is in flight."""
+    """The id of the last read in the request to the leader, or 0 if no request is in flight."""
     read_asked_of: NodeId = NOBODY
     read_asked_at: Millis = 0.0
     shut_down: bool = False

@@ -1,7 +1,7 @@
 """Chooses the voter that takes over when no operator has named one.
 
 Every follower reports its `Fitness` in its answers, so the leader has all the facts. A follower of
-an earlier release reports none, and counts as fit.
+an earlier release reports no fitness, and counts as fit.
 
 A voter is ready if it is connected, receives entries, is close enough to catch up within an election
 timeout, and has not just failed to take over. `common/succession.py` ranks the voters.

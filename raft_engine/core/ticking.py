@@ -30,8 +30,9 @@ from raft_engine.types.outcomes import TriggerOutcome
 
 QUORUM_SILENCE_FACTOR = 2
 """A leader without answers from a quorum refuses writes after one longest election timeout, and
-steps down after this many: followers may still receive its heartbeats and not elect another
-leader."""
+steps down after this many such timeouts. Otherwise followers might still receive its heartbeats,
+and not elect another leader.
+"""
 
 
 def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
@@ -85,8 +86,8 @@ def _after_suspension(state: RaftState, now: Millis) -> None:
 def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out: Outbox) -> None:
     """Do the leader's timed work.
 
-    The next tick may be as `late` as this one, so a heartbeat that would be due before it is sent
-    now.
+    The next tick may be as `late` as this tick, so a heartbeat that would be due before the next
+    tick is sent now.
     """
     silence = min(quorum_silence(leader, now), now - state.woke_at)
     if silence >= state.config.election_timeout_max_ms * QUORUM_SILENCE_FACTOR:
@@ -108,7 +109,7 @@ def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out:
 
 
 def expire_election(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the caller whose wait is over that the election continues."""
+    """Tell the caller whose wait is over that the election continues."""
     waiter = state.elect_waiter
     if waiter is not None and now >= waiter.deadline:
         state.elect_waiter = None
