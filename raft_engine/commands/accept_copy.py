@@ -1,8 +1,8 @@
 """`raft-engine accept-copy`: use a copied data directory that the other voters can no longer
 confirm.
 
-It first shows what can be known without this node, and refuses a copy that is certainly not the
-newest directory. What cannot be determined is left to the operator.
+The command first shows what can be known without this node, and refuses a copy that is certainly
+not the newest directory. What cannot be determined is left to the operator.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def run(options: argparse.Namespace) -> int:
             return DONE
         if not _confirmed(options, cluster, _question(node_id, found)):
             return not_confirmed(options)
-        if identity.copied is Copied.RUNNING:  # it may be the newest copy, and still be torn
+        if identity.copied is Copied.RUNNING:  # the copy may be the newest, and still be torn
             directory = data_dir.state_machine_path
             write_note(directory, msgspec.structs.replace(read_note(directory), is_copy=True))
         data_dir.accept_copy()
@@ -138,7 +138,7 @@ def _starts(count: int) -> str:
 
 
 def _question(node_id: NodeId, found: Evidence) -> str:
-    """Return what the acceptance does, and what only the operator can know."""
+    """Return a text that says what accepting the copy does, and asks what only the operator can know."""
     what = f"lets node {node_id} vote with this copy\nwrites that the node acknowledged after the copy was taken may be lost"
     later = [other for other in found.on_copies if found.answers[other].last > found.last]
     if later:

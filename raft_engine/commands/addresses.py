@@ -32,7 +32,7 @@ def check_apart(file: Path, management: str, raft: str) -> None:
         file: the file with the addresses.
 
     Raises:
-        ConfigError: They are the same address, possibly written differently.
+        ConfigError: The two addresses are the same address, possibly written differently.
     """
     try:
         (family, (host, port)), (other_family, (other_host, other_port)) = _resolved(management), _resolved(raft)
@@ -46,7 +46,8 @@ def check_apart(file: Path, management: str, raft: str) -> None:
 
 
 def why_not(setting: str, address: str) -> str | None:
-    """Return why a process could not listen on an address now, with a remedy; None: it could.
+    """Return why a process could not listen on an address now, with a remedy. Return None if the
+    process could listen.
 
     Args:
         setting: the name of the setting in the node's file.
@@ -85,7 +86,9 @@ def why_other_family(listen: str, advertised: str) -> str | None:
 
 
 def _resolved(address: str) -> tuple[socket.AddressFamily, tuple[str, int]]:
-    """Return the address on which a start would listen: the first one that the name resolves to."""
+    """Return the address on which a start would listen, which is the first address that the name
+    resolves to.
+    """
     host, port = split_address(address)
     family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     return family, (str(place[0]), int(place[1]))

@@ -15,15 +15,16 @@ from typing import Final
 _M_ARENA_MAX: Final = -8
 """From glibc's malloc.h."""
 ARENAS_MAX: Final = 2
-"""One for the event loop, and one for the other threads, which allocate with the interpreter's lock
-held and so rarely compete."""
+"""One arena is for the event loop, and one is for the other threads. Those threads allocate with
+the GIL held, and so rarely compete.
+"""
 
 
 def limit_arenas(count: int = ARENAS_MAX) -> bool:
     """Limit the number of arenas to `count`. Call it before threads are started.
 
     Returns:
-        Whether this C library has arenas; others need no limit.
+        Whether this C library has arenas. Other libraries need no limit.
     """
     import ctypes
 

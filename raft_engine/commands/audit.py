@@ -19,8 +19,8 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
     """Add a line about a change that is done. The directory must be locked.
 
     Args:
-        command: of `raft-engine`.
-        facts: what it was asked for, and did; None: left out.
+        command: The name of the command of `raft-engine`.
+        facts: What the command was asked to do, and what it did. Values of None are left out.
     """
     at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     line = {"at": at, "node": node_id, "event": "command", "who": _user(), "by": "user", "command": command}

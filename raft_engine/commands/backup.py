@@ -1,8 +1,8 @@
 """`raft-engine backup DIR FILE`: saves the keys in a stopped node's data directory, or in retired
 data, as a backup.
 
-The file is one of `raftctl backup`, marked as possibly lacking writes: `raftctl backup
-restore-keys` puts single keys of it back into a running cluster.
+The file has the format of `raftctl backup`, and is marked as possibly lacking writes.
+`raftctl backup restore-keys` puts single keys from the file back into a running cluster.
 Described in docs/disaster.md.
 """
 

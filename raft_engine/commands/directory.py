@@ -46,11 +46,11 @@ def why_not_new(config: NodeConfig) -> str:
 
 
 def _try_to_make(path: Path) -> None:
-    """Create and remove a directory in the nearest existing parent, as only this shows whether it
-    is possible.
+    """Create and remove a directory in the nearest existing parent, because only a real attempt
+    shows whether that is possible.
 
     Raises:
-        OSError: It is not.
+        OSError: The directory cannot be created.
     """
     nearest = next(parent for parent in path.absolute().parents if os.path.lexists(parent))
     try:

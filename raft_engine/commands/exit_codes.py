@@ -29,8 +29,9 @@ SETTINGS: Final = 3
 DIRECTORY: Final = 4
 REFUSED: Final = 5
 CONFLICT: Final = 6
-"""Also if an address is in use or unavailable: another program may release it, or the network may
-not be up yet."""
+"""This code is also used if an address is in use or unavailable. Another program may release the
+address, or the network may not be up yet.
+"""
 ENGINE_FAILED: Final = 10
 """`serve --exit-on-failure`: a restart may help."""
 NOT_FOUND: Final = 13

@@ -8,9 +8,8 @@
     {"line": "entry", …}                         an entry in the log
     {"line": "end", "complete": true, …}         the number of lines, and the SHA-256 of all lines before this one
 
-Check it with `head -n -1 FILE | sha256sum`. Data after a damaged place cannot be exported:
-`complete` is false then.
-etcd's and databend's exports are lines too.
+Check the file with `head -n -1 FILE | sha256sum`. Data after a damaged place cannot be exported:
+`complete` is false then. etcd's and databend's exports also consist of lines.
 """
 
 from __future__ import annotations
@@ -72,7 +71,7 @@ def export(path: Path, report: Line, stream: BinaryIO) -> Exported:
 
 
 def _guarded(lines: Iterator[Line], missing: list[str]) -> Iterator[Line]:
-    """Yield lines up to the first damaged place, and add that to `missing`."""
+    """Yield lines up to the first damaged place, and add a description of the damage to `missing`."""
     try:
         yield from lines
     except StorageError as error:
@@ -119,7 +118,9 @@ def _snapshot(path: Path) -> Iterator[Line]:
 
 
 def _database(path: Path, point: SnapshotMeta) -> Iterator[Line]:
-    """Yield the key-value store in place of a point. It may be newer than that."""
+    """Yield the content of the key-value store in place of a point. The store may be newer than the
+    point.
+    """
     received = received_path(path / SNAPSHOT_DIRECTORY, point)
     file = received if received.exists() else newest_file(path / STATE_MACHINE_DIRECTORY)
     if file is None:

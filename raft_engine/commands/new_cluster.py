@@ -2,8 +2,9 @@
 loss of a majority.
 
 Run it on each machine while the node is stopped. On one machine it creates the state and the first
-voter, on the others an empty node that only this cluster can add. Old data is moved aside, never
-removed. Its new path is the only output on stdout, for scripts.
+voter, and on the other machines it creates an empty node that only this cluster can add. Old data
+is moved aside, never removed. The new path of the old data is the only output on stdout, for
+scripts.
 Described in docs/disaster.md.
 """
 
@@ -142,8 +143,9 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: Identity, *, was_interrupted: bool) -> bool:
-    """Return whether the directory is what the command would make of it, so that a repetition puts
-    nothing aside. A backup is restored anew each time, as the data may have changed.
+    """Return whether the directory is already in the state that the command would produce, so that
+    a repetition puts nothing aside. A backup is restored again each time, because the data may have
+    changed.
     """
     if plan is not None:
         return has_followed(plan, identity)
@@ -193,7 +195,7 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
 
 def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None, left_out: list[LeftOut]) -> str:
     def report(damaged: LeftOut) -> None:
-        say_left_out(damaged)  # before the data is replaced, as a repetition would not list them
+        say_left_out(damaged)  # list the keys before the data is replaced, because a repetition would not list them
         left_out.append(damaged)
 
     retired = follow_plan(site, kind, plan, identity, report)

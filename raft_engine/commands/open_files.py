@@ -1,7 +1,7 @@
 """Raises the limit of open files.
 
-The usual soft limit of 1,024 exists for programs that use select(2). This one does not, and needs a
-socket for each client.
+The usual soft limit of 1,024 exists for programs that use select(2). This program does not use it,
+and needs a socket for each client.
 Source: systemd.exec(5), LimitNOFILE=; systemd's "File Descriptor Limits" by L. Poettering.
 """
 
@@ -12,7 +12,7 @@ from contextlib import suppress
 
 
 def allow_open_files() -> None:
-    """Raise the soft limit to the hard one. If that fails, the endpoint accepts fewer clients."""
+    """Raise the soft limit to the hard limit. If that fails, the endpoint accepts fewer clients."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

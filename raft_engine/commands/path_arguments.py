@@ -1,5 +1,5 @@
 """Paths on the command line. A shell expands `~` only at the start of a word, not in
-`--config=~/x`; service managers never do.
+`--config=~/x`; service managers never expand it.
 """
 
 from __future__ import annotations
@@ -26,5 +26,5 @@ def written_path(text: str) -> Path:
 
 
 def file_or_pipe(text: str) -> str:
-    """Return the same for a file that may be `-`, for standard input or output."""
+    """Like `written_path`, for a file that may be `-`, which means standard input or output."""
     return text if text == "-" else str(written_path(text))

@@ -20,7 +20,7 @@ from raft_engine.errors import RaftError, StorageError
 
 
 def run(arguments: Sequence[str] | None) -> int:
-    """Run one command line (None: that of the process), and return its exit code."""
+    """Run one command line, and return its exit code. With None, run the command line of the process."""
     parser = make_parser()
     options = parser.parse_args(arguments)
     if arguments is None and isinstance(sys.stdout, io.TextIOWrapper):
@@ -33,7 +33,7 @@ def run(arguments: Sequence[str] | None) -> int:
     except RaftError as error:
         return _failed(error)
     except KeyboardInterrupt:
-        if arguments is None:  # as the program itself, not called by other code
+        if arguments is None:  # running as the program itself, not called by other code
             end_by_interrupt()
         return INTERRUPTED
     except BrokenPipeError:

@@ -69,7 +69,8 @@ def run(options: argparse.Namespace) -> int:
     except (StorageError, StorageFailed) as error:
         hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
-        # a disk that ended the engine is still full at the restart, and 4 would end the restarts
+        # A disk that stopped the engine is still full at the restart, and exit code 4 would make
+        # the service manager stop restarting.
         return ENGINE_FAILED if options.exit_on_failure and _failed_with(error, *_DISK_FULL) else DIRECTORY
     except RaftError as error:
         log_failure(str(error), options.log_format)

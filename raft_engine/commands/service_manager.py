@@ -38,7 +38,9 @@ def sandbox_hint(environment: Mapping[str, str]) -> str:
 
 
 def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
-    """Return how often systemd expects a watchdog ping from this process; None: never."""
+    """Return how often systemd expects a watchdog ping from this process, or None if it expects no
+    pings.
+    """
     if environment.get("WATCHDOG_PID", str(pid)) != str(pid):
         return None
     limit = environment.get("WATCHDOG_USEC", "")

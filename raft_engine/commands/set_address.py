@@ -49,7 +49,11 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _parse(text: str) -> tuple[NodeId, NodeAddress]:
-    """Return the node id and the addresses in an argument, or raise ConfigError."""
+    """Return the node id and the addresses in an argument.
+
+    Raises:
+        ConfigError: The argument is invalid.
+    """
     node_id, _, addresses = text.partition("=")
     raft, _, management = addresses.partition(",")
     if not (node_id.isascii() and node_id.isdecimal() and int(node_id) and raft):

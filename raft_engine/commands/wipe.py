@@ -1,9 +1,9 @@
 """`raft-engine wipe` and `restore`: move the data of a stopped node aside while its vote is kept,
 and restore it.
 
-This is the wipe of `raftctl rejoin-node`, executed on the node's own machine. It needs a barrier
-that the leader wrote after the node was stopped; without one the error explains how to get it. The
-new path of the data is the only output on stdout, for scripts.
+This is the wipe of `raftctl rejoin-node`, executed on the node's own machine. The wipe needs a
+barrier that the leader wrote after the node was stopped. If the barrier is missing, the error
+explains how to get one. The new path of the data is the only output on stdout, for scripts.
 Described in docs/rejoin.md.
 """
 
@@ -155,7 +155,7 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
         ConfigError: A setting is invalid.
         Damaged: Stored data is corrupt.
         NewerFormat: A later version wrote the data.
-        NoSuchDirectory: It is not a data directory.
+        NoSuchDirectory: The path is not a data directory.
     """
     if options.config is not None:
         config = load(options.config)
