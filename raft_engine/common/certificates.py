@@ -124,7 +124,7 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
         signed.verify_directly_issued_by(signer)
     except InvalidSignature:
         return False
-    except ValueError:  # another kind of key; or the same name in another encoding, which OpenSSL accepts
+    except ValueError:  # the key is of another kind, or the same name has another encoding, which OpenSSL accepts
         return signer.subject == signed.issuer and signer.subject.public_bytes() != signed.issuer.public_bytes()
     except (UnsupportedAlgorithm, TypeError):  # OpenSSL knows more algorithms
         return signer.subject == signed.issuer

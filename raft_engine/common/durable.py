@@ -52,7 +52,7 @@ def write_behind(descriptor: int) -> None:
     elif sync_file_range(descriptor, 0, 0, _WAIT_BEFORE_AND_WRITE) != 0:
         number = ctypes.get_errno()
         if number not in {*_UNSUPPORTED, errno.ENOSYS, errno.EPERM, errno.EINTR}:
-            raise OSError(number, os.strerror(number))  # a later sync would not report it again
+            raise OSError(number, os.strerror(number))  # a later sync would not report this error again
         sync(descriptor)
 
 
@@ -96,7 +96,7 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
     for owner, group in ((-1, old.st_gid), (old.st_uid, -1)):
         with suppress(OSError):
             os.fchown(descriptor, owner, group)
-    with suppress(OSError):  # most files have no list, and some file systems no modes
+    with suppress(OSError):  # most files have no access control list, and some file systems have no modes
         os.fchmod(descriptor, stat.S_IMODE(old.st_mode) & 0o777)
         os.setxattr(descriptor, _ACCESS_LIST, os.getxattr(target, _ACCESS_LIST))
     return os.fstat(descriptor).st_uid == old.st_uid

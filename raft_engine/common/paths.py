@@ -45,4 +45,4 @@ def is_pipe(path: Path) -> bool:
     try:
         return str(path) == "-" or path.is_fifo() or path.is_socket() or path.is_char_device()
     except OSError:
-        return False  # opening it reports the reason
+        return False  # opening the path reports the reason

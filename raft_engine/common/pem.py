@@ -68,7 +68,9 @@ def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
 
 
 def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
-    """Return why OpenSSL finds no private key in a file, and the remedy; None if it finds one."""
+    """Return why OpenSSL finds no private key in a file, and the remedy. Return None if OpenSSL
+    finds a key.
+    """
     file = quote(str(path))
     if b"ENCRYPTED" in data:
         return "is encrypted, and passphrases are not supported", f"openssl pkey -in {file} -out NEW"

@@ -15,8 +15,9 @@ CLUSTER_ID_BYTES: Final = 16
 COUNTED_SINCE: Final = 1_735_689_600
 """2025-01-01T00:00:00Z in seconds since 1970."""
 INDEXES_PER_SECOND: Final = 1_000_000
-"""More than any cluster writes. 2^53, the largest integer that every JSON reader keeps exactly, is
-reached in 2310."""
+"""More indexes than any cluster writes in a second. 2^53, the largest integer that every JSON
+reader keeps exactly, is reached in the year 2310.
+"""
 TERMS_PER_SECOND: Final = 10
 """More elections than any cluster holds."""
 INDEXES_AHEAD: Final = 10**11

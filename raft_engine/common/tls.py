@@ -93,7 +93,7 @@ def is_domain(text: str) -> bool:
 
 
 def with_https(url: str) -> str:
-    """Return an http URL with the scheme https, and any other as it is."""
+    """Return an http URL with its scheme changed to https. Return any other URL unchanged."""
     return f"https{url[4:]}" if url[:5].lower() == "http:" else url
 
 
