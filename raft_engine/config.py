@@ -203,14 +203,16 @@ MOST: Final[Mapping[str, tuple[int, str]]] = {
     "replication_linger_ms": (100, "a write would wait this long when a follower stalls"),
     "busy_poll_us": (BUSY_POLL_US_MAX, "polling for longer only wastes CPU time"),
 }
-"""The maximum, and its reason."""
+"""The maximum of each limited setting, and the reason for that maximum."""
 _FRACTIONS: Final = frozenset({"api_batch_linger_ms"})
 """Settings that may have a fraction."""
 
 
 def _check_kind(name: str, value: object, kind: type) -> None:
-    """Raise `ConfigError` if the value's type differs from that of the default. The message says
-    what is allowed.
+    """Check that a value has the same type as the setting's default.
+
+    Raises:
+        ConfigError: The type differs. The message says what is allowed.
     """
     is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
     if name in _FRACTIONS:
@@ -227,7 +229,11 @@ def _check_kind(name: str, value: object, kind: type) -> None:
 
 
 def _check_bounds(config: Config) -> None:
-    """Raise ConfigError if a number is out of its bounds."""
+    """Check that every number is within its bounds.
+
+    Raises:
+        ConfigError: A number is out of its bounds.
+    """
     for name, least in _LEAST.items():
         if getattr(config, name) < least:
             raise ConfigError(f"raft.{name} is {getattr(config, name)}; it must be at least {least}")
