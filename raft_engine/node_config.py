@@ -49,7 +49,7 @@ T = TypeVar("T")
 TOKENS_EXPOSED = "tokens_exposed"
 CLUSTER_NAME_CHARACTERS_MAX = 64
 STATE_MACHINES = ("disk", "memory")
-"""The first one is the default."""
+"""The kinds of state machine. The first kind is the default."""
 SCRUB_INTERVAL_S = 24 * 3600
 SNAPSHOTS_TO_KEEP_MAX = 1000
 """A larger number is probably a typing error."""
@@ -425,7 +425,7 @@ def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
     tokens = load_tokens(path)
     try:
         exposed = why_tokens_exposed(path)
-    except OSError as error:  # it was removed in between
+    except OSError as error:  # the file was removed in between
         raise ConfigError(f"{path} cannot be read: {error}") from error
     hint = f"make the node's user the owner of the file, then run: chmod 600 {quote(str(path))}"
     return tokens, (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
