@@ -19,7 +19,9 @@ class Counters:
     """Client writes passed to the engine, accepted or refused."""
     append_batches: int = 0
     appended_entries: int = 0
-    """Entries appended to the log, by this node as leader or received from one."""
+    """The entries appended to the log, whether this node proposed them as the leader or received
+    them from a leader.
+    """
     replicate_requests: int = 0
     replicated_entries: int = 0
     """Entries sent to other nodes; an entry sent twice counts twice."""

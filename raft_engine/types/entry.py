@@ -75,9 +75,9 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     """One entry of the log.
 
     Attributes:
-        term: The term in which it was proposed.
-        node_id: The leader that proposed it.
-        index: Its position in the log, from 1.
+        term: The term in which the entry was proposed.
+        node_id: The leader that proposed the entry.
+        index: The entry's position in the log, from 1.
         kind: An `EntryKind`. Only `NORMAL` entries carry the application's commands.
         record: The encoded entry with header and checksum, as stored and sent.
     """

@@ -12,8 +12,8 @@ from raft_engine.types.vote import NO_VOTE, Vote
 
 
 class Recovery(msgspec.Struct, frozen=True):
-    """Marks a node that was wiped with its vote kept. Until its log holds `until`, it neither
-    campaigns nor serves reads.
+    """Marks a node that was wiped with its vote kept. Until the node's log holds `until`, the node
+    neither campaigns nor serves reads.
     """
 
     until: LogId

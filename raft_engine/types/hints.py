@@ -1,8 +1,9 @@
 """What an operator should do about an alarm or an error, as steps.
 
-A client must not have to find a command in a sentence: raftctl adds the options of its cluster to each
-command, and checks it against its rules. So a hint that has several steps or a command is a `Hint`.
-It is also a string, because `hint` is one in every public class and in the HTTP API.
+A client must not have to find a command in a sentence: raftctl adds the options of its cluster to
+each command, and checks the command against its rules. So a hint that has several steps or a
+command is a `Hint`. A `Hint` is also a string, because `hint` is a string in every public class and
+in the HTTP API.
 
     Hint("stop this node", run("then", "raftctl rejoin-node", 3, "--blank"))
     == "stop this node; then: raftctl rejoin-node 3 --blank"

@@ -80,8 +80,8 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The answer to an append request. It repeats the request's session, check and round.
 
     Attributes:
-        vote: The answering node's own vote. If the request is rejected, its term is above the
-            request's.
+        vote: The answering node's own vote. If the request is rejected, the term of this vote is
+            above the request's term.
         matching: If the request is accepted, the last entry that is durable on the node.
         conflict: On a conflict, the request's `prev`, which the node lacks.
         last: On a conflict, the node's last log id at or before that index, as a hint where to
@@ -150,7 +150,8 @@ class TransferRequest(msgspec.Struct, frozen=True):
 class TransferResponse(msgspec.Struct, frozen=True):
     """The target's answer to a leadership transfer.
 
-    Its `reason` is empty if it campaigns; otherwise `log`, `vote`, `recovering` or `not_voter`.
+    `reason` is empty if the target campaigns. Otherwise `reason` is `log`, `vote`, `recovering` or
+    `not_voter`.
     """
 
     vote: Vote
@@ -159,8 +160,8 @@ class TransferResponse(msgspec.Struct, frozen=True):
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True):
-    """A follower requests the read index: a read is linearizable once the follower has applied it.
-    `request_id` is chosen by the follower.
+    """A follower's request for the read index. A read is linearizable once the follower has applied
+    the log up to that index. The follower chooses `request_id`.
     """
 
     request_id: int

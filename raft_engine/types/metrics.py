@@ -42,12 +42,13 @@ class ReplicationMetrics(msgspec.Struct, frozen=True):
 
     Attributes:
         peer: The member.
-        matching: The last entry that it is known to hold.
-        lag: The number of entries that it lacks.
+        matching: The last entry that the member is known to hold.
+        lag: The number of entries that the member lacks.
         state: One of `probe`, `replicate`, `snapshot`, `unreachable` and `reverted`.
-        last_ack_ms_ago: The age of its last answer, or None.
-        revert_armed_ms: How long its permission to revert still lasts, or None if it has none.
-        snapshot_sent_bytes: How much of a snapshot in transfer it has received.
+        last_ack_ms_ago: The age of the member's last answer, or None.
+        revert_armed_ms: How long the member's permission to revert still lasts, or None if it has
+            none.
+        snapshot_sent_bytes: How much of a snapshot in transfer the member has received.
         snapshot_size_bytes: The size of that snapshot.
     """
 

@@ -125,7 +125,8 @@ class BarrierOutcome(msgspec.Struct, frozen=True):
 
 
 class Expectation(msgspec.Struct, frozen=True):
-    """The state that a request requires. If it differs, the request is refused without any effect.
+    """The state that a request requires. If the actual state differs, the request is refused
+    without any effect.
 
     A field that is None is not compared.
 
