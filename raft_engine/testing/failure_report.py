@@ -110,11 +110,11 @@ def explain(
     Args:
         run: A function that runs a `Simulation` for a schedule and a `watch` callback.
         schedule: The run to explain.
-        failure: How it failed, if that is known already; this saves one run.
+        failure: How the run failed, if that is known already; this saves one run.
         budget_s: The real time to spend on shrinking; 0 explains the schedule as it is.
         rows: The greatest number of rows in the sequence chart.
         command: A function of a schedule and its failure that returns the command line to repeat
-            it.
+            that run.
 
     Returns:
         A report to print, or None if the schedule passes.

@@ -236,7 +236,7 @@ def _mixed(seed: int) -> Iterator[Op]:
             case "reopen":
                 yield REOPEN
             case _:
-                pass  # drawn at a moment at which it would do nothing
+                pass  # this call was drawn at a moment at which it would do nothing
         if chance.random() < 0.5:
             yield SYNC
     yield SYNC
@@ -255,12 +255,14 @@ _TWO_PURGED: Final = (append(large(1, 1, 17)), SYNC, purge(log_id(1, 12)))
 _RESET: Final = (append(large(1, 1, 17)), SYNC, reset(log_id(2, 30)))
 """All segments are removed from the log at once, for a snapshot beyond its end."""
 _TO_SECTOR: Final = SECTOR_BYTES - SEGMENT_HEADER_BYTES - BATCH_SEAL_BYTES - HEADER_BYTES
-"""Data bytes of a reused segment's first entry that ends with the sector."""
+"""The number of data bytes with which the first entry of a reused segment ends exactly at the end
+of a sector.
+"""
 
 
 def _forger(first: int) -> Entry:
-    """Return the first entry of a log. Its data look like entries `first + 1` …, at a place where a
-    batch of a reused segment begins a sector.
+    """Return the first entry of a log. The entry's data looks like the entries `first + 1` …, at a
+    place where a batch of a reused segment begins a sector.
     """
     records = b"".join(entry(1, first + at, b"forged").record for at in range(1, 9))
     return entry(1, 1, bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES) + records)

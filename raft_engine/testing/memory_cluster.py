@@ -106,7 +106,7 @@ class MemoryCluster:
         """Let a member take an encoded command, and return the result of each member.
 
         Raises:
-            Rejected, NotYetSupported: The member has refused it.
+            Rejected, NotYetSupported: The member has refused the command.
         """
         return self.write(entry_for(self.nodes[node].raft_codec, data, self.nodes, self.clock.now_ms))
 

@@ -87,7 +87,7 @@ def minimise(
     """Return the shortest schedule found in `budget_s` seconds of real time.
 
     Args:
-        failure: How `schedule` fails; shorter ones must break the same guarantee.
+        failure: How `schedule` fails; shorter schedules must break the same guarantee.
         clock: Returns seconds.
     """
     began = clock()

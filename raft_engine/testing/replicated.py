@@ -99,7 +99,7 @@ def check_upgrade(
 
     Args:
         old: The class that runs, or a function that returns a new object of it.
-        new: The same for the next version.
+        new: The next version of the class, or a function that returns a new object of that version.
         examples: The values to draw for parameters and fields of these names.
         seed: The same seed gives the same calls.
         runs: How often to begin with an empty state.
@@ -256,7 +256,7 @@ def _reorder_sets(values: Any) -> None:
             continue
         seen.add(id(value))
         todo += gc.get_referents(value)
-        if type(value) is set:  # the order depends on the size of its table
+        if type(value) is set:  # the order depends on the size of the set's hash table
             padding = [object() for _ in range(4 * len(value) + 64)]
             value.update(padding)
             for item in padding:

@@ -28,7 +28,7 @@ OpenSnapshots = Callable[[Path, Files], SnapshotStorage]
 
 
 class SnapshotView(msgspec.Struct, frozen=True):
-    """The newest snapshot. `last_log_id` None: there is none."""
+    """The newest snapshot. `last_log_id` is None if there is no snapshot."""
 
     last_log_id: LogId | None = None
     membership: StoredMembership | None = None
@@ -94,8 +94,8 @@ def _go_on(_found: SnapshotView) -> Sequence[SnapshotCall]:
 
 
 def build(index: int, *chunks: bytes, term: int = 1) -> SnapshotCall:
-    """Build a snapshot that ends with entry `index`. An older one does not replace the present
-    one.
+    """Build a snapshot that ends with entry `index`. An older snapshot does not replace the present
+    snapshot.
     """
     made = SnapshotView(log_id(term, index), stored(1, 1, 1, 2, 3), chunks)
 
@@ -107,8 +107,8 @@ def build(index: int, *chunks: bytes, term: int = 1) -> SnapshotCall:
 
 
 def receive(index: int, *chunks: bytes, piece: int = 700, part: float = 1.0, adopts: bool = True) -> SnapshotCall:
-    """Receive a leader's snapshot in pieces, or only a part of it. It takes effect when it is
-    adopted.
+    """Receive a leader's snapshot in pieces, or only a part of that snapshot. The snapshot takes
+    effect when it is adopted.
     """
     made = SnapshotView(log_id(2, index), stored(2, 2, 4, 5), chunks)
     meta, data = shipped(made)

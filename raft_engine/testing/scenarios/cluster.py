@@ -96,7 +96,7 @@ class Actor:
     slow_machine: bool = False
     defers_snapshots: bool = False
     ahead: float = 0.0
-    """How far its clock has jumped, in ms."""
+    """How far the node's clock has jumped, in milliseconds."""
     received: tuple[str, int] = ("", 0)
     """The snapshot that is being received, with the number of bytes so far."""
     writing: deque[LogCommand] = field(default_factory=deque)

@@ -26,7 +26,11 @@ class Safety:
         self._digests: dict[LogId, bytes] = {}
 
     def check(self, state: RaftState) -> None:
-        """Raise AssertionError if the state of this node contradicts the records."""
+        """Check the state of this node against the records.
+
+        Raises:
+            AssertionError: The state contradicts the records.
+        """
         invariants.check(state)
         if state.leader is not None:
             self._check_leader(state)
@@ -53,8 +57,11 @@ class Safety:
             assert mine == first, f"node {state.me.node_id} has committed {mine}, another node {first}"
 
     def applied(self, upto: LogId, digest: bytes) -> None:
-        """Raise AssertionError if a state machine differs from another one that has applied the
-        same entries.
+        """Check a state machine against the others.
+
+        Raises:
+            AssertionError: The state machine differs from another state machine that has applied
+                the same entries.
         """
         first = self._digests.setdefault(upto, digest)
         assert first == digest, f"two state machines differ after {upto}"

@@ -257,8 +257,8 @@ class Clients:
         assert verdict.ok or verdict.undecided, f"client history: {verdict}"
 
     def _fit_the_log(self) -> None:
-        """An operation that was answered before another one was called must have taken effect
-        before it.
+        """Check that an operation which was answered before another operation was called has taken
+        effect before that other operation.
         """
         floor, last = 0, None
         calls = [(item.invoked_at, 1, number) for number, item in enumerate(self.history) if _is_placed(item)]

@@ -27,7 +27,9 @@ TRACE_LINES: Final = 400
 
 
 class SimCluster(ABC):
-    """What clients, operators and faults act on. `Simulation` adds them, and the nodes."""
+    """The cluster that clients, operators and faults act on. `Simulation` adds these actors, and
+    the nodes.
+    """
 
     def __init__(
         self, seed: int, config: Config, faults: Faults, without: Container[int], workload: Machines | None

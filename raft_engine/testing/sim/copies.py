@@ -2,10 +2,10 @@
 wipes, suspended machines.
 
 The limits:
-- A copy is put back only while the other voters know what it lacks. At most a minority of the
+- A copy is put back only while the other voters know what the copy lacks. At most a minority of the
   voters may run on copies at once, and only while every member has the incarnation of the
   configuration and an undamaged disk.
-- A copy that was taken after a regular stop trusts other such copies, so it must be the only one.
+- A copy that was taken after a regular stop trusts other such copies, so it must be the only copy.
 - All nodes continue from copies only if the copies were made when all nodes had stopped. Then
   nothing is lost, and an operator accepts them.
 - Cases that cannot be detected are left out: copies of all nodes from different moments, and a
@@ -15,8 +15,8 @@ A fenced node gets back its previous directory, if the copy has acknowledged not
 Otherwise it starts again with an empty directory.
 
 Some operators put the original directory back after a node was started on its copy. If the copy has
-taken part by then, the original is the older one. Only the other voters know, so all of them must
-know it durably.
+participated by then, the original is outdated. Only the other voters know this, so all of them must
+have stored it durably.
 
 Source: docs/decisions/0017-which-process-counts.md.
 """
@@ -132,7 +132,7 @@ class Copies:
             simulation.at(200.0, lambda: self.put_original_back(node, image, original, dice, tries - 1))
 
     def _outdate(self, node: SimNode, image: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
-        """Put back the original although its copy has taken part."""
+        """Put back the original although its copy has participated."""
         if node.disk is not image.disk or self._simulation.chaos.is_over or not self._may_be_outdated(node):
             moment.end()
             return
@@ -189,7 +189,7 @@ class Copies:
         self._simulation.record(node, Wiped("copied", image.durable.last), [])
 
     def _stop_in_order(self, node: SimNode) -> bool:
-        """Stop a node after it has written everything. Return whether it did."""
+        """Stop a node after it has written everything. Return whether the node stopped in this way."""
         data_dir = node.data_dir
         if node.unreported or data_dir is None:
             return False
@@ -215,7 +215,7 @@ class Copies:
         clone = self.start_clone(node, is_image=is_image)
 
         def end() -> None:
-            clone.under_repair = True  # so that it is not started again
+            clone.under_repair = True  # so that the clone is not started again
             clone.end()
             self._simulation.clones.remove(clone)
 
@@ -315,7 +315,7 @@ class Copies:
                 and node.previous_disk is None
                 and self._waits_long(node)
             ):
-                self._accept(node)  # it was one of those that were made when all had stopped
+                self._accept(node)  # this copy was made while all nodes were stopped
             elif confirming.is_fenced or confirming.needs_a_person or (len(away) > 1 and self._waits_long(node)):
                 self._begin_anew(node)
                 return

@@ -149,7 +149,7 @@ class Confirming:
             node.later(ASK_AGAIN_S * 1000, self._ask_all)
             return
         if is_alone and node.handshakes is not None and node.handshakes.accepted_from:
-            self.needs_a_person = True  # members that this copy does not know connect to it
+            self.needs_a_person = True  # members that this copy does not know have connected to the node
             return
         verdict = self.directory.judge(seen, answers)
         if verdict.outdated:

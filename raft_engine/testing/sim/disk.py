@@ -18,7 +18,7 @@ When the power fails, any part of that list may have reached the disk. `crash_st
 prefixes, single changes kept or lost, data without names, names without data, files of the right
 size without their content, and writes torn at every sector.
 
-Within one directory, a kept change of a name does not depend on earlier ones. A move between
+Within one directory, a kept change of a name does not depend on earlier changes. A move between
 directories is one change.
 
 Source: Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014); ALICE's persistence
@@ -186,7 +186,7 @@ class SimDisk:
         """Begin with an empty disk.
 
         Args:
-            capacity_bytes: Writes beyond it fail with ENOSPC.
+            capacity_bytes: The size of the disk. Writes beyond this size fail with ENOSPC.
         """
         self.visible = Tree()
         self.durable = Tree()
@@ -563,7 +563,7 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
     No two states of one step are the same.
 
     Args:
-        start: The disk when the journal began; None: an empty one.
+        start: The disk when the journal began. None means an empty disk.
     """
     disk = SimDisk() if start is None else start.copy()
     for done in range(len(journal) + 1):
@@ -608,8 +608,8 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
     """Yield what a power failure may leave now. No two states are the same.
 
     Args:
-        is_due: Whether the loss with this number, from 0, is used; the first two lose nothing and
-            everything.
+        is_due: Returns whether the loss with this number, from 0, is used. Loss 0 loses nothing,
+            and loss 1 loses everything.
     """
     durable = disk.durable.freeze()
     layouts: dict[tuple[Change, ...], tuple[int, list[int]]] = {}
@@ -636,8 +636,8 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
 
 @lru_cache(maxsize=512)
 def _changed(content: bytes, change: Write | Cut) -> bytes:
-    """Return a file after a change. Cached, as losses share most changes and bytes keep their
-    hash.
+    """Return a file after a change. The result is cached, because losses share most changes and a
+    bytes object keeps its hash.
     """
     if isinstance(change, Cut):
         return content[: change.size].ljust(change.size, b"\0")
@@ -652,7 +652,7 @@ def _layout(tree: Tree, renamed: Sequence[Change]) -> tuple[int, list[int]]:
             tree.apply(change)
     nodes = [ROOT]
     listings = []
-    for at, node in enumerate(nodes):  # grows: breadth first
+    for at, node in enumerate(nodes):  # the list grows during the loop, which makes the search breadth first
         if node in tree.names:
             names = sorted(tree.names[node])
             listings.append((at, *names))

@@ -64,7 +64,7 @@ class SimulationFailed(AssertionError):
         left_out: Sequence[int],
         tail: Sequence[str],
     ) -> None:
-        """Wrap `error`. `tail`: the last lines of the run's trace."""
+        """Wrap `error`. `tail` is the last lines of the run's trace."""
         self.seed = seed
         self.promise = promise_of(error)
         self.meaning = meaning_of(error)

@@ -1,7 +1,8 @@
-"""The key-value store in a file of a simulated disk, with the guarantees of the one in SQLite.
+"""The key-value store in a file of a simulated disk, with the same guarantees as the store in SQLite.
 
 SQLite cannot use a simulated disk. Here the state is in memory, and is written as a whole from time
-to time. As with a commit of SQLite, a power failure may undo such writes, but never a part of one.
+to time. As with a commit of SQLite, a power failure may undo such writes, but never only a part of
+a write.
 """
 
 from __future__ import annotations

@@ -47,10 +47,10 @@ class Handshakes:
         known = {item.peer: item.boot for item in data_dir.identity.known}
         took_part = {item.peer: item.took_part for item in data_dir.identity.known if item.took_part is not None}
         self.lineage: Lineage = data_dir.identity.boots
-        """The starts that it reports of itself."""
+        """The boots that this process reports for itself."""
         self.boots = Boots(lambda: self.lineage, known, self._keep, took_part=took_part)
         self.accepted_from: dict[PeerId, Process] = {}
-        """For each peer, the process that connected last. Answers go back to it."""
+        """For each peer, the process that connected last. Answers go back to that process."""
         self._node = node
         self._data_dir = data_dir
         self._is_keeping = False

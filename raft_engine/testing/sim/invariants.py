@@ -53,10 +53,13 @@ class Checks:
     def __init__(self, simulation: World) -> None:
         self.committed: list[Entry] = []
         self.leaders: dict[int, tuple[PeerId, int]] = {}
-        """The leader of each term, with the number of its start. After a restart, a node no longer
-        leads the term."""
+        """The leader of each term, with the number of its boot. After a restart, a node no longer
+        leads the term.
+        """
         self.lost: list[tuple[PeerId, DiskImage]] = []
-        """The durable data of nodes whose directory is gone. They acknowledge nothing any more."""
+        """The durable data of the nodes whose directory is gone. These nodes acknowledge nothing
+        any more.
+        """
         self._simulation = simulation
         self._entries: dict[tuple[int, int], tuple[bytes, int]] = {}
         """(index, term) -> record, and the term of the previous entry."""
@@ -68,7 +71,7 @@ class Checks:
     # -- a node's log and disk ---------------------------------------------------------------------
 
     def log_changes(self, node: SimNode, command: LogCommand) -> None:
-        """Check a change of the log that the core asks for. `node.view` is the log before it."""
+        """Check a change of the log that the core asks for. `node.view` is the log before the change."""
         if isinstance(command, AppendEntries):
             previous = node.view.last.term
             for entry in command.entries:
@@ -207,7 +210,7 @@ class Checks:
             index = len(self.committed) + 1
             found = node.view.read(index - 1, index)
             if not found:
-                return  # the entry came with a snapshot, and another node has shown it
+                return  # the entry came with a snapshot, and another node has already shown the entry
             if state.leader is not None:
                 self._quorum_holds(found[0], [stored.membership for stored in state.memberships])
             self.committed.append(found[0])
@@ -216,7 +219,7 @@ class Checks:
 
     def _quorum_holds(self, entry: Entry, memberships: list[Membership]) -> None:
         """Check that the entry is on the disks of a quorum. A leader that is just beginning a new
-        configuration has counted the quorum of the previous one.
+        configuration has counted the quorum of the previous configuration.
         """
         voters = {peer for membership in memberships for peer in membership.voters()}
         holders: set[PeerId] = set()

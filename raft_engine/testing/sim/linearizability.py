@@ -161,7 +161,7 @@ class _Search:
         self.done = 0
         self.bits = 0
         self.first = 0
-        """Every answered operation before this one is placed."""
+        """Every answered operation before this position is placed."""
         self.returns = [(_end(item), number) for number, item in enumerate(self.known)]
         heapq.heapify(self.returns)
         self.best: list[int] = []
@@ -213,8 +213,8 @@ class _Search:
             heapq.heappush(self.returns, (_end(self.known[number]), number))
 
     def _first_return(self) -> float:
-        """Return when the first unplaced answered operation returned. The next operation must have
-        been called before.
+        """Return when the first unplaced answered operation returned. The next operation to place
+        must have been called before that time.
         """
         while self.returns and self.placed[self.returns[0][1]]:
             heapq.heappop(self.returns)
@@ -227,8 +227,8 @@ class _Search:
         return [number for number in range(self.first, end) if not self.placed[number]]
 
     def _candidates(self) -> list[int]:
-        """Return the operations that may come next: answered ones first, then unanswered ones that
-        an answered one could observe.
+        """Return the operations that may come next: first the answered operations, then the
+        unanswered operations that an answered operation could observe.
         """
         if self.done == len(self.known):
             return []

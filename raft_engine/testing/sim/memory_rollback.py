@@ -78,7 +78,7 @@ def put_leader_back(
         if restored is not None:
             _lead_on(node, leading)
             if node.handshakes is not None:
-                node.handshakes.lineage = lineage  # it is the same start
+                node.handshakes.lineage = lineage  # the node continues with the same boot
             node.begin(restored)
             simulation.reconnect_all()
 
@@ -86,8 +86,8 @@ def put_leader_back(
 
 
 def _is_quiet(node: SimNode) -> bool:
-    """Return whether the memory contains no waiting request and no write is pending. Their callers
-    would not exist after the restore.
+    """Return whether the memory contains no waiting request and no write is pending. The callers of
+    such requests would not exist after the restore.
     """
     assert node.engine is not None
     leading = node.engine.state.leader

@@ -7,10 +7,10 @@ only (see `sim/operators`), and with these rules:
   of the two copies of a small value, in the identity, or in a snapshot. Damage in the last record,
   if the power failure removed its seal too, looks like an interrupted write. No log can distinguish
   the two.
-- A machine gets an older image of its disk only while every other voter holds everything that it
-  ever acknowledged, and while its vote and configuration are still those of the image. Otherwise
-  the voter would break its promises, which no consensus algorithm survives. The leader must detect
-  the node and fence it, and the node must return.
+- A machine gets an older image of its disk only while every other voter holds everything that the
+  machine's node ever acknowledged, and while the node's vote and configuration are the same as in
+  the image. Otherwise the voter would break its promises, which no consensus algorithm survives.
+  The leader must detect the node and fence it, and the node must return.
 """
 
 from __future__ import annotations
@@ -256,7 +256,9 @@ class Nemesis:
         self._simulation.at(dice.random() * 2000, lambda: self._strike_rotten(node))
 
     def _strike_rotten(self, node: SimNode) -> None:
-        """Restart a damaged node that has not read the damage yet, so that the start finds it."""
+        """Restart a damaged node that has not read the damaged data yet, so that the start finds
+        the damage.
+        """
         if node.engine is not None and node.is_rotten and not node.under_repair:
             self._simulation.crash(node, power=False)
             self._simulation.at(100.0, lambda: self._simulation.restart(node))

@@ -98,7 +98,9 @@ class MadeDurable(msgspec.Struct, frozen=True):
 
 
 class Wiped(msgspec.Struct, frozen=True):
-    """For watchers: the disk was changed from outside. `how`: kept_vote, blank, rolled_back."""
+    """Tells watchers that the disk was changed from outside. `how` is `kept_vote`, `blank` or
+    `rolled_back`.
+    """
 
     how: str
     until: LogId | None = None
@@ -185,8 +187,9 @@ class SimNode:
         self.start_number = clone * STARTS_MAX
         """Number of starts so far."""
         self.handshakes: Handshakes | None = None
-        """Reports the starts of the running process, if starts are compared
-        (`Faults.exchanges_starts`)."""
+        """The object that reports the boots of the running process, if boots are compared
+        (`Faults.exchanges_starts`).
+        """
         self.confirming: Confirming | None = None
         self.view = DiskImage()
         """The content of the log, durable or not, according to the core's commands."""
@@ -197,7 +200,7 @@ class SimNode:
         self.broken = ""
         """Why the node does not start. An operator must repair it."""
         self.is_rotten = False
-        """Some of its data were altered on the disk."""
+        """Whether some of the node's data was altered on the disk."""
         self.needs_reboot = False
         """A sync failed, so the kernel's memory cannot be trusted."""
         self.under_repair = False
@@ -229,7 +232,7 @@ class SimNode:
         return self.disk is self.outdated_disk
 
     def forget_copy(self) -> None:
-        """Note that the copy on which it runs is confirmed."""
+        """Record that the copy on which the node runs is confirmed."""
         self.takes_no_part, self.previous_disk = False, None
 
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
@@ -267,8 +270,8 @@ class SimNode:
         self.simulation.at(delay_ms, act)
 
     def guarded(self, action: Callable[[], T]) -> T | None:
-        """Run an action that uses the disk. An error that would stop a real process or engine stops
-        the simulated one.
+        """Run an action that uses the disk. An error that would stop a real process or engine also
+        stops the simulated process or engine.
         """
         try:
             return action()
@@ -621,8 +624,8 @@ class SimNode:
 
 
 class _LogWorker(LogWorker):
-    """The writer of the log without its thread. It begins a batch when there is work, syncs it
-    later, and reports later still.
+    """The writer of the log without its thread. The writer begins a batch when there is work, syncs
+    the batch later, and reports the sync later still.
     """
 
     def __init__(self, node: SimNode) -> None:

@@ -112,8 +112,8 @@ class Operators:
         self._simulation.at(GIVE_UP_MS, give_up)
 
     def _wipe(self, node: SimNode, barrier: LogId) -> None:
-        """Retire the data with the vote kept, then start the node. It may die at any disk call
-        meanwhile.
+        """Retire the data with the vote kept, then start the node. The process may die at any disk
+        call meanwhile.
         """
         node.start_number += 1
         node.open_process()

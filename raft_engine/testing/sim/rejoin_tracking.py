@@ -35,7 +35,7 @@ class Returns:
         self.begun: Counter[str] = Counter()
         self.completed: Counter[str] = Counter()
         self.overtaken: Counter[str] = Counter()
-        """Nodes with another loss before they were back."""
+        """The nodes that lost data again before they were back."""
         self._simulation = simulation
         self._away: dict[NodeId, _Away] = {}
 

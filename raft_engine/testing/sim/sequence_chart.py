@@ -77,7 +77,8 @@ class Recorder:
         self._known: dict[NodeId, tuple[object, ...]] = {}
         self._sent: deque[tuple[object, float, Command]] = deque(maxlen=2000)
         """The messages sent, with their times. The commands are kept so that no new object gets the
-        id of an old one."""
+        id of an old command.
+        """
 
     def watch(self, node: SimNode, event: Notice, commands: Sequence[Command], now: float) -> None:
         """See `sim/node.Watch`."""

@@ -4,14 +4,13 @@
     Simulation(seed=7, watch=recorder.watch).run(20)
     recorder.lines
 
-Each event of a core becomes one or more lines. The first ones describe the event itself (writes are
-durable, a leader's entries came, a vote was requested). The others describe what else the node did
-(it won an election, committed, appended or purged). The last line of an event has the node's state
-after it.
-TLC decides whether the specification allows each line (scripts/traces.py). This module judges
-nothing.
-The specification does not cover a node that is wiped with its vote kept (spec/RejoinKept.tla is its
-model) or set back to an older image of its disk. The recording ends there.
+Each event of a core becomes one or more lines. The first lines describe the event itself (writes
+are durable, a leader's entries came, a vote was requested). The other lines describe what else the
+node did (it won an election, committed, appended or purged). The last line of an event has the
+node's state after it. TLC decides whether the specification allows each line (scripts/traces.py).
+This module judges nothing. The specification does not cover a node that is wiped with its vote kept
+(spec/RejoinKept.tla is its model) or set back to an older image of its disk. The recording ends
+there.
 
 Source: Cirstea, Kuppe, Merz, "Validating Traces of Distributed Programs Against TLA+
 Specifications" (2024); CCF's trace validation (NSDI 2025).
@@ -105,7 +104,9 @@ class TraceRecorder:
         self._watched: dict[PeerId, _Watched] = {}
 
     def name(self, peer: PeerId) -> str:
-        """Return the name of an incarnation: n3a is node 3's first one, n3b its second."""
+        """Return the name of an incarnation. For example, n3a is the first incarnation of node 3,
+        and n3b is the second.
+        """
         if peer not in self.names:
             earlier = sum(other.node_id == peer.node_id for other in self.names)
             self.names[peer] = f"n{peer.node_id}{_SUFFIXES[earlier]}"
@@ -248,7 +249,7 @@ def _entries(entries: Sequence[Entry]) -> tuple[tuple[Term, Membership | None], 
 
 
 def _follows(state: RaftState, before: After, sender: PeerId, message: AppendRequest | SnapshotChunk) -> bool:
-    """Return whether the node follows the leader that sent this (`following._follow`)."""
+    """Return whether the node follows the leader that sent this message (`following._follow`)."""
     wanted = Vote(message.vote.term, sender.node_id, committed=True)
     return state.vote == wanted and message.vote.term >= before.term and state.leader is None
 
@@ -290,5 +291,5 @@ def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, comma
 
 
 def _is_idle(lines: Sequence[Line]) -> bool:
-    """Return whether this may be a heartbeat that changed nothing."""
+    """Return whether these lines may describe a heartbeat that changed nothing."""
     return [line.step for line in lines] == ["Append"] and lines[0].numbers[1] == lines[0].numbers[3]

@@ -114,8 +114,8 @@ def check_an_unknown_snapshot_is_refused(open_snapshots: OpenSnapshots) -> None:
 def _receives(
     open_snapshots: OpenSnapshots, pieces: Callable[[list[tuple[int, bytes]]], Iterable[tuple[int, bytes]]]
 ) -> None:
-    """Send a snapshot, with its pieces in the given order, to a store that had replaced it. Check
-    that it is complete.
+    """Send a snapshot, with its pieces in the given order, to a store that had replaced that
+    snapshot. Check that the received snapshot is complete.
     """
     snapshots = open_snapshots()
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
@@ -259,7 +259,7 @@ def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(open_snapsh
 
 
 def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:
-    """This needs two stores, so it is not in `SNAPSHOT_CASES`."""
+    """This case needs two stores, so it is not in `SNAPSHOT_CASES`."""
     source, target = open_source(), open_target()
     target.build(log_id(1, 5), stored(1, 1, 1), [b"older"])
     meta = source.build(log_id(3, 50), stored(2, 9, 1, 2, 3), _CHUNKS)
