@@ -81,7 +81,8 @@ def check_data_directory(directory: Path, command: str) -> None:
     """Check that a path is a data directory.
 
     Raises:
-        NoSuchDirectory: It is not. The hint repeats `command` for a data directory nearby.
+        NoSuchDirectory: The path is not a data directory. The hint repeats `command` for a data
+            directory nearby.
     """
     if not directory.is_dir():
         raise NoSuchDirectory("there is no such directory", path=str(directory))
@@ -154,7 +155,7 @@ def _print(directory: Path, report: Report, options: argparse.Namespace) -> None
 
 
 def _readable_entries(directory: Path, first: LogIndex, upto: LogIndex) -> Iterator[Entry]:
-    """Yield the requested entries up to the first damaged one, which the report names."""
+    """Yield the requested entries up to the first damaged entry, which the report names."""
     with suppress(Damaged, FileNotFoundError):
         yield from entries_in(directory, first, upto)
 

@@ -73,8 +73,8 @@ def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None
         if vote.term > state.flushed_vote.term or state.vote.term < vote.term:
             save(state, committed, out)
         else:
-            # The term is durable already. Its leader need not be: as one exists, no other can be
-            # elected in this term.
+            # The term is already durable. The term's leader need not be stored durably: because
+            # that leader exists, no other node can be elected in this term.
             state.vote = committed
     if state.known_leader != leader:
         state.known_leader = leader
@@ -117,13 +117,13 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
             out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(0), NOBODY)))
     _keep_held_writes(state, leader, out)
     if state.handed_over is None:
-        fail_reads(state, out)  # otherwise they wait for the new leader, too
+        fail_reads(state, out)  # otherwise the reads wait for the new leader, too
     out.report("stepped_down", why, state.me.node_id, warning=True)
 
 
 def _keep_held_writes(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     """Keep the writes held for a transfer until the new leader is known, so that their callers can
-    be sent to it.
+    be sent to that leader.
     """
     transfer = leader.transfer
     if transfer is not None and transfer.requested:
@@ -194,8 +194,8 @@ def why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: M
 
 
 def _is_removed(state: RaftState, peer: PeerId) -> bool:
-    """Return whether a committed configuration and all later ones lack `peer`, which no leader
-    informs of this.
+    """Return whether `peer` is missing from a committed configuration and from all later
+    configurations. No leader informs such a peer of its removal.
     """
     committed = state.committed_membership().membership
     return not (committed.is_empty or committed.is_member(peer) or state.membership.is_member(peer))
@@ -210,7 +210,7 @@ def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: 
         if request.pre_vote or state.vote.committed or state.vote.node_id not in {NOBODY, sender.node_id}:
             return "vote"
         if state.vote.node_id == sender.node_id:
-            # granted before: the answer may be lost
+            # The vote was granted before, but the answer may have been lost.
             return "" if request.last_log_id >= _must_hold(state) else "log"
     if _leader_may_be_active(state, sender, now) and not request.leadership_transfer:
         return "lease"
@@ -223,9 +223,9 @@ def _must_hold(state: RaftState) -> LogId:
     """Return the entry that a candidate's log must reach: the end of this log or, while this node
     recovers, the barrier written before it was wiped.
 
-    Every later leader of the configuration that held the barrier has it. A node of an earlier
-    configuration may have missed the change, and must not be elected because the wiped node lost
-    its log.
+    Every later leader of the configuration that held the barrier has that entry. A node of an
+    earlier configuration may have missed the change, and must not be elected because the wiped node
+    lost its log.
     """
     last = state.log.last
     return last if state.recovery is None else max(last, state.recovery.until)
