@@ -148,8 +148,8 @@ def run_restore(options: argparse.Namespace) -> int:
 
 
 def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
-    """Return the directory, and the cluster and node that it must belong to, from node.toml or the
-    directory itself.
+    """Return the directory, and the cluster and node that the directory must belong to. These values
+    come from node.toml, or from the directory itself.
 
     Raises:
         ConfigError: A setting is invalid.

@@ -38,7 +38,8 @@ def sync(descriptor: int) -> None:
 
 
 def write_behind(descriptor: int) -> None:
-    """Wait for the previous step of a growing file, and begin to write the rest to the disk.
+    """Wait until the data from the previous call is written, and begin to write the rest of a
+    growing file to the disk.
 
     Nothing is durable before `sync`, which then has little left to do. If the system has no such
     call, the file is synced instead.

@@ -186,9 +186,10 @@ class RaftState:
     candidate: CandidateState | None = None
     known_leader: NodeId | None = None
     outgoing_leader: NodeId | None = None
-    """The leader that requested the current election to transfer its leadership. It holds requests
-    until the new leader is known, so callers are sent to it instead of being refused for lack of a
-    leader."""
+    """The leader that requested the current election in order to transfer its leadership. That
+    leader holds requests until the new leader is known. So callers are sent to that leader, instead
+    of being refused for lack of a leader.
+    """
     promised_to: NodeId | None = None
     promised_until: Millis = 0.0
     """Until this time, this node votes for no candidate except `promised_to`, because that leader

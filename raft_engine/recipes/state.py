@@ -42,7 +42,9 @@ SESSIONS_MAX: Final = 1000
 """Each process has one session. Beyond this number, the least recently used session is dropped."""
 FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
 CLUSTER: Final = 0
-"""The key in `versions` for the state itself. Its value is `SORTED`, `EXACT`, `RECORDED`, or absent."""
+"""The key in `versions` that describes the state itself instead of a member. Its value is `SORTED`,
+`EXACT` or `RECORDED`, or the key is absent.
+"""
 SORTED: Final = 2
 """Some member has a snapshot of version 2, so the order of dicts may differ between the members."""
 EXACT: Final = 3

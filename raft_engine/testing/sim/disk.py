@@ -700,7 +700,9 @@ def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
 
 
 def _tears(write: Write) -> range:
-    """Return the lengths at which a write crosses the end of a sector."""
+    """Return the lengths after which a write can be torn, which are the places where the write
+    crosses the end of a sector.
+    """
     first = SECTOR_BYTES - write.offset % SECTOR_BYTES
     return range(first, len(write.data), SECTOR_BYTES)
 
