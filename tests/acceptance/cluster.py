@@ -467,12 +467,9 @@ raft = "{node.raft_address}"
         def rests() -> bool:
             leader = self.leader().status()
             others = [node.status() for node in self if node.alive]
-            replication = leader["replication"] or {}
-            return all(
-                status["applied"] == leader["last_log"]
-                and replication.get(str(status["node_id"]), {"state": "replicate"})["state"] == "replicate"
-                for status in others
-            )
+            alive = {str(status["node_id"]) for status in others}
+            targets = {(one["state"], one["lag"]) for node, one in (leader["replication"] or {}).items() if node in alive}
+            return targets <= {("replicate", 0)} and all(status["applied"] == leader["last_log"] for status in others)
 
         wait_until(rests, "everything is applied by everybody")
 

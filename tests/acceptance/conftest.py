@@ -107,12 +107,12 @@ def shared(
     standing: list[Cluster], tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
 ) -> Iterator[Cluster]:
     """Three nodes that serve, for tests that leave them as they found them: no process ends,
-    nothing is lost.
+    nothing is lost. Each test begins when all nodes have applied the writes of the test before it.
     """
     if not standing:
         standing.append(Cluster(tmp_path_factory.mktemp("shared")))
         standing[0].begin()
-    standing[0].healthy()
+    standing[0].settled()
     yield standing[0]
     if request.node.stash.get(_failed, False):
         standing.pop().end()  # the next test gets a sound one

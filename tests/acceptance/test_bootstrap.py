@@ -31,7 +31,6 @@ def test_a_node_without_init_is_up_but_not_ready_and_says_why(make_cluster: Clus
 
 def test_a_second_init_is_refused_and_changes_nothing(shared: Cluster):
     leader = shared.leader()
-    shared.settled()
     before = [node.status()["membership"] for node in shared]
     reply = leader.post("/v1/init", {"members": shared.members})
     assert (reply.status_code, reply.json()["code"]) == (409, "already_initialized")

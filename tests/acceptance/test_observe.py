@@ -11,7 +11,6 @@ from tests.acceptance.cluster import Cluster, Load, wait_until
 
 
 def test_what_is_explained_is_what_then_happens(shared: Cluster):
-    shared.settled()
     leader = shared.leader().node_id
     heir = shared.followers()[0].node_id
     explanation = shared.raftctl("explain", "transfer-leader", "--to", str(heir), "-o", "json").data
@@ -34,7 +33,6 @@ def test_what_explain_says_would_be_refused_is_refused(shared: Cluster):
 
 
 def test_watch_shows_a_transfer_until_ctrl_c(shared: Cluster):
-    shared.settled()
     heir = shared.followers()[0].node_id
     watcher = shared.start_raftctl("watch", "--node", str(heir), "--kind", "status", "--kind", "leader", "-o", "json")
     events = (json.loads(line)["data"] for line in watcher.lines())
@@ -48,7 +46,6 @@ def test_watch_shows_a_transfer_until_ctrl_c(shared: Cluster):
 
 
 def test_digests_are_equal_at_rest_and_while_writes_go_on(shared: Cluster):
-    shared.settled()
     at_rest = shared.raftctl("verify", "digest", "-o", "json").data
     assert (at_rest["equal"], at_rest["complete"]) == (True, True)
     with Load(shared, "digest") as load:
@@ -58,7 +55,6 @@ def test_digests_are_equal_at_rest_and_while_writes_go_on(shared: Cluster):
 
 
 def test_snapshots_are_listed_as_they_are(shared: Cluster):
-    shared.leader()
     shared.raftctl("kv", "put", "snapshot-list", "1")
     end = shared.raftctl("snapshot", "-o", "json").data["effective"]["upto"]
     items = shared.raftctl("snapshot", "list", "-o", "json").data["items"]
@@ -67,7 +63,6 @@ def test_snapshots_are_listed_as_they_are(shared: Cluster):
 
 
 def test_top_counts_the_writes(shared: Cluster):
-    shared.leader()
     with Load(shared, "top") as load:
         load.more(5)
 

@@ -24,7 +24,6 @@ def test_init_forms_a_cluster_once_and_a_second_one_finds_it_done(make_cluster: 
 
 
 def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
-    shared.settled()
     leader = shared.leader().node_id
     follower = next(node.node_id for node in shared if node.node_id != leader)
     sure = ("--yes", "--confirm", "demo")
@@ -40,7 +39,6 @@ def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
 
 
 def test_keys_of_the_command_line_are_keys_of_the_cluster(shared: Cluster):
-    shared.leader()
     revision = shared.raftctl("kv", "put", "colour", "green", "-o", "json").data["revision"]
     assert shared.raftctl("kv", "get", "colour").stdout == "green"
     shared.raftctl("kv", "put", "colour", "blue", "--if-revision", str(revision + 1000), code=6)
@@ -74,6 +72,6 @@ def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(m
     assert [False] * 3 == [chance["can_win"] for chance in election["chances"]]
     rows = {node["node_id"]: node for node in cluster.raftctl("status", "-o", "json").data["nodes"]}
     assert [rows[node.node_id]["error"] is None for node in (survivor, first, second)] == [True, False, False]
-    cluster.raftctl("heartbeat", "--timeout", "2s", code=11)
+    cluster.raftctl("heartbeat", code=11)
     first.start()
     wait_until(lambda: cluster.raftctl("health", code=None).code == 10, "a quorum again")

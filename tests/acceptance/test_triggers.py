@@ -9,8 +9,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.acceptance.cluster import CALM, Cluster, Json, Load, missing, wait_until
-from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.cluster import Cluster, Json, Load, missing, wait_until
 
 SEEN = {"wait": "30s"}
 """How long an effect may take to be seen: a disk may be slow."""
@@ -69,7 +68,6 @@ def test_a_strict_purge_beyond_the_snapshot_is_refused_and_nothing_goes(shared: 
 
 
 def test_a_transfer_makes_the_target_lead_and_takes_writes_at_once(shared: Cluster):
-    shared.settled()
     old = shared.leader()
     target = next(node for node in shared if node is not old)
     reply = ok(old.post("/v1/trigger/transfer-leader", {"to": target.node_id}, **SEEN))
@@ -98,7 +96,6 @@ def test_the_revert_permission_shows_in_the_status_until_it_is_taken_back(shared
 
 
 def test_the_revert_permission_ends_with_leadership(shared: Cluster):
-    shared.settled()
     leader = shared.leader()
     target, other = [node for node in shared if node is not leader]
     ok(leader.post("/v1/trigger/allow-next-revert", {"to": target.node_id}))
@@ -111,11 +108,12 @@ def test_the_revert_permission_ends_with_leadership(shared: Cluster):
 
 
 def test_elect_on_a_follower_asks_first_and_a_living_leader_is_not_deposed(shared: Cluster):
+    """Either the refusals of a majority or the next heartbeat ends the pre-vote, and the details differ."""
     leader = shared.leader()
-    follower = shared.followers()[0]
-    problem = refused(follower.post("/v1/trigger/elect"), 409, "pre_vote_refused")
-    assert "still hears from a leader" in problem["detail"]
-    assert shared.leader() is leader
+    term = leader.status()["term"]
+    problem = refused(shared.followers()[0].post("/v1/trigger/elect", **SEEN), 409, "pre_vote_refused")
+    assert problem["leader"]["id"] == leader.node_id
+    assert (shared.leader(), leader.status()["term"]) == (leader, term)
 
 
 def test_elect_without_pre_vote_makes_the_follower_lead_a_later_term(shared: Cluster):
@@ -243,9 +241,7 @@ def test_every_trigger_under_load_loses_no_acknowledged_write(cluster: Cluster):
     assert [missing(load, node) for node in cluster] == [[], [], []]
 
 
-def test_a_transfer_to_a_dead_target_is_given_up_and_the_leader_serves_again(make_cluster: ClusterMaker):
-    cluster = make_cluster(**CALM)
-    cluster.begin()
+def test_a_transfer_to_a_dead_target_is_given_up_and_the_leader_serves_again(cluster: Cluster):
     leader = cluster.leader()
     target = cluster.followers()[0]
     target.pause()
