@@ -20,6 +20,7 @@ def events(cluster, *options):
 def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
     old, new = lived_in.leader().node_id, lived_in.followers()[0].node_id
     lived_in.raftctl("transfer-leader", "--to", str(new), "--reason", "patch night", "--yes")
+    lived_in.settled()  # the next leader names its predecessor by the last entry in its log
     lived_in[new].kill()
     third = lived_in.leader(among=[node.node_id for node in lived_in if node.alive]).node_id
     warnings = lived_in.raftctl("history", "-o", "json").document["warnings"]

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node
+from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import Linked, linked_cluster
 from tests.acceptance.rejoining import SURE, assert_nothing_lost, fill, journal_says
@@ -25,6 +24,8 @@ STEPS = ["preflight", "stop", "protect", "wipe", "start", "catch-up", "prove", "
 RUNNING = STEPS[STEPS.index("start") :]
 """Steps in or after which the node speaks with its peers."""
 WRITES_MEANWHILE = 50
+SHORT_TIMEOUT = ("--timeout", "8s")
+"""For a run that is to give up. It also limits the planning, whose first poll gets half of it."""
 
 
 class Rejoined:
@@ -49,12 +50,13 @@ class Rejoined:
         command = ("rejoin-node", str(self.node.node_id), *SURE, "-o", "json", *options)
         self._running = self.cluster.begin_raftctl(lambda: journal_says(self.cluster, "step_begun", step), *command)
 
-    def until(self, event: str, step: str) -> None:
-        """Wait until the journal says so, or the run is over."""
-        end = time.monotonic() + DEADLINE_S
-        while not journal_says(self.cluster, event, step) and self.running.poll() is None:
-            assert time.monotonic() < end, f"no {event} of {step}"
-            time.sleep(0.001)  # a step may be over in a few milliseconds
+    def until_decided(self) -> None:
+        """Wait until the last step of the rollback has begun, the node has caught up before the cut, or the run is over."""
+        ends = [("undo_begun", "stop"), ("step_done", "catch-up")]
+        wait_until(
+            lambda: self.running.poll() is not None or any(journal_says(self.cluster, *end) for end in ends),
+            "the run rolls back or goes forward",
+        )
 
     def cut(self, how: str) -> None:
         """Cut the node off: `silent` nothing passes, `deaf` nothing to it, `mute` nothing from it,
@@ -147,9 +149,9 @@ def test_a_node_cut_off_for_longer_than_the_run_waits_gets_its_data_back(make_cl
     only the way forward.
     """
     with rejoined(make_cluster) as rejoin:
-        rejoin.begin(step, "--timeout", "3s")
+        rejoin.begin(step, *SHORT_TIMEOUT)
         rejoin.cut(how)
-        rejoin.until("undo_begun", "stop")
+        rejoin.until_decided()
         rejoin.links.wait_until_felt()
         rejoin.links.heal()
         assert rejoin.finish() == ("undone" if rejoin.is_undone else "done")
@@ -161,7 +163,7 @@ def test_ctrl_c_while_the_node_is_cut_off_undoes_everything_or_goes_forward(make
         rejoin.begin(step)
         rejoin.cut(how)
         rejoin.running.send_signal(signal.SIGINT)
-        rejoin.until("undo_begun", "stop")
+        rejoin.until_decided()
         rejoin.load.more(WRITES_MEANWHILE)
         rejoin.links.heal()
         assert rejoin.finish() in ({"interrupted", "undone"} if rejoin.is_undone else {"done"})
@@ -174,7 +176,7 @@ def test_a_run_that_cannot_end_while_the_node_is_cut_off_hands_over_and_is_resum
     with rejoined(make_cluster) as rejoin:
         rejoin.cut("mute")
         rejoin.links.wait_until_felt()
-        rejoin.begin("stop", "--timeout", "3s")
+        rejoin.begin("stop", *SHORT_TIMEOUT)
         _, stderr = rejoin.running.communicate(timeout=2 * DEADLINE_S)
         assert rejoin.running.returncode == 9, stderr
         assert "no leader replicates to it" in stderr

@@ -49,8 +49,8 @@ def test_ctrl_c_or_a_polite_end_undoes_everything(
     before = files(node)
     with Load(cluster, "load/") as load:
         running = gated.begin(node, request_)
-        running.send_signal(sent)
         gated.hold_no_more()
+        running.send_signal(sent)
         _, stderr = running.communicate(timeout=2 * DEADLINE_S)
         assert running.returncode == (-signal.SIGINT if sent is signal.SIGINT else 130), stderr
         load.more(20)
@@ -72,8 +72,8 @@ def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
         if sent is None:
             gated.drop()
         else:
-            running.send_signal(sent)
             gated.hold_no_more()
+            running.send_signal(sent)
         assert code == running.wait(2 * DEADLINE_S)
         load.more(20)
     assert outcome == gated.run()["outcome"]
@@ -181,8 +181,8 @@ def test_two_operators_cannot_rejoin_at_once(gated: Gated):
     refused = cluster.raftctl("rejoin-node", str(other.node_id), *SURE, "-o", "json", code=5, more=elsewhere(gated)).error
     assert refused["rule_ids"] == ["no-lock"]
     assert gated.run()["run"] in json.dumps(refused["measured"])
-    running.send_signal(signal.SIGINT)
     gated.hold_no_more()
+    running.send_signal(signal.SIGINT)
     _, stderr = running.communicate(timeout=2 * DEADLINE_S)
     assert running.returncode == -signal.SIGINT, stderr
     cluster.raftctl("rejoin-node", str(other.node_id), *SURE, more=elsewhere(gated))

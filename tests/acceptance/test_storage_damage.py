@@ -18,6 +18,7 @@ def damaged_follower(cluster: Cluster) -> Node:
     """Write something, stop a follower, and damage its log."""
     with Load(cluster, "before/") as load:
         load.more(30)
+    cluster.settled()
     node = cluster.followers()[0]
     node.terminate()
     flip(min((node.data / "log").glob("*.seg")), 800)

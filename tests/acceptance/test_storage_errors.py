@@ -44,7 +44,7 @@ def alone(make_cluster: ClusterMaker) -> Node:
 
 def stopped(make_cluster: ClusterMaker) -> Node:
     node = alone(make_cluster)
-    assert node.post("/v1/trigger/snapshot").status_code == 200
+    assert node.post("/v1/trigger/snapshot", wait="60s").status_code == 200
     assert node.terminate() == 0
     return node
 
@@ -56,7 +56,7 @@ def fatal_error(node: Node) -> str:
     fatal = node.wait(lambda status: status["fatal"], "the node says why it stopped")["fatal"]
     assert fatal in node.client.get("/readyz").json()["detail"]
     assert [alarm["detail"] for alarm in node.status()["alarms"] if alarm["code"] == "engine_failed"] in ([], [fatal])
-    assert fatal in node.log.read_text("utf-8")
+    wait_until(lambda: fatal in node.log.read_text("utf-8"), "the thread that writes the log has written the reason")
     return fatal
 
 
@@ -88,8 +88,7 @@ def test_a_disk_that_fills_up(make_cluster):
         assert node.terminate() == 0
         make_larger(node.data, "80m")
         node.start()
-        wait_until(lambda: node.status()["state"] == "leader", "it leads again")
-        assert [node.get(f"k{number}").status_code for number in range(acknowledged)] == [200] * acknowledged
+        assert all(node.read(f"k{number}") for number in range(acknowledged))
         assert acknowledged > 0
         cluster.end()
 
@@ -126,8 +125,7 @@ def test_a_sync_that_fails_is_final_and_what_was_acknowledged_is_there_again(err
     assert node.put("later", b"1").status_code == 500, "the disk works again, and the engine stays down"
     assert node.terminate() == 0
     node.start()
-    wait_until(lambda: node.status()["state"] == "leader", "it leads again")
-    assert node.get("key").content == b"value"
+    assert node.read("key") == b"value"
 
 
 # -- the directory ---------------------------------------------------------------------------------
@@ -144,8 +142,7 @@ def test_a_directory_that_vanishes_under_a_running_node(make_cluster):
     assert not node.data.exists(), "nothing was put in its place"
     (node.directory / "moved").rename(node.data)
     node.start()
-    wait_until(lambda: node.status()["state"] == "leader", "it leads again")
-    assert node.get("key").content == b"value"
+    assert node.read("key") == b"value"
 
 
 def test_directories_of_two_nodes_that_were_swapped(make_cluster):
@@ -261,5 +258,4 @@ def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_
     assert "for a single voter, raft-engine inspect shows the steps" in message
     (node.data / "sm").rename(node.directory / "sm.bad")
     node.start()
-    wait_until(lambda: node.status()["state"] == "leader", "it leads again")
-    assert node.get("key").content == b"value"
+    assert node.read("key") == b"value"
