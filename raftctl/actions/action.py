@@ -29,9 +29,9 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         written: The number of items that it writes.
-        replaced: How many of them lose a newer value.
+        replaced: The number of written items that lose a newer value.
         deleted: The number of items that it deletes.
-        is_cluster_wide: It applies to all or most of the cluster's data.
+        is_cluster_wide: The change applies to all or most of the cluster's data.
     """
 
     written: int = 0
@@ -127,8 +127,9 @@ class Action(Plan, frozen=True, kw_only=True):
 
 
 class LeftOut(msgspec.Struct, frozen=True):
-    """A selected node that is unreachable. `why` is a sentence, and `later` is the command to run once
-    the node is back.
+    """A selected node that is unreachable.
+
+    `why` is a sentence that gives the reason. `later` is the command to run once the node is back.
     """
 
     node: int

@@ -41,7 +41,9 @@ class Summary(NamedTuple):
 
     @property
     def text(self) -> str:
-        """`entry 18204, 1,204 keys, 96.2 MiB, holds every write acknowledged before 2026-12-18
+        """The summary in one line.
+
+        Example: `entry 18204, 1,204 keys, 96.2 MiB, holds every write acknowledged before 2026-12-18
         14:00:07Z`.
         """
         about = self.about
@@ -62,7 +64,7 @@ class Summary(NamedTuple):
 
     @property
     def data(self) -> dict[str, Any]:
-        """For `-o json`."""
+        """The summary as data for `-o json`."""
         about = self.about
         last = about.last_log_id
         return {
@@ -98,7 +100,7 @@ class BackupFile:
     """One backup, read from start to end.
 
     Raises:
-        CtlError: `damaged`, `newer_format`.
+        CtlError: `damaged` if the backup is damaged; `newer_format` if this version cannot read its format.
     """
 
     def __init__(self, stream: Readable, name: str) -> None:
@@ -116,7 +118,7 @@ class BackupFile:
         """Check that the backup holds keys.
 
         Raises:
-            CtlError: `not_supported`: the backup is of a custom state machine.
+            CtlError: `not_supported` if the backup is of a custom state machine.
         """
         if not self.has_keys:
             raise CtlError(
@@ -179,7 +181,7 @@ def require_file(path: Path, command: str) -> None:
     """Refuse a pipe for a command that reads a backup more than once.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the path is a pipe.
     """
     if is_pipe(path):
         message = f"{command} reads the backup more than once, so it needs a file, and {path} is a pipe"

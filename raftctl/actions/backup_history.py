@@ -22,10 +22,10 @@ class History(NamedTuple):
         confirmed: Writes up to this revision were committed.
         possible: Writes up to this revision may have been committed. Later writes are never restored.
         newer: A key of the cluster with a higher revision is newer than the backup.
-        shared: A key of the cluster up to this revision was once in the backup's history too, so if
-            the backup lacks it, it was deleted there.
+        shared: A key of the cluster up to this revision was once in the backup's history too. If the backup
+            lacks such a key, the key was deleted in that history.
         applied: The cluster is known to have had every write up to this revision.
-        note: What the operator should know about it; may be empty.
+        note: What the operator should know about the comparison; may be empty.
     """
 
     confirmed: int
@@ -66,9 +66,9 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
 
 
 def _common_index(about: BackupDescription, continued: LogId) -> int:
-    """Return an index up to which the disk's log equals the one that ends with `continued`.
+    """Return an index up to which the disk's log equals the log that ends with `continued`.
 
-    A term has one leader, so two logs with entries of one term agree up to the earlier of them.
+    A term has one leader, so two logs with entries of one term agree up to the earlier of those entries.
     """
     ends = [end.index for end in (*about.term_ends, about.last_log_id) if end.term == continued.term]
     return min(max(ends, default=0), continued.index)

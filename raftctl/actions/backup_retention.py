@@ -24,7 +24,7 @@ class Stored(NamedTuple):
 
 
 class Retention(NamedTuple):
-    """A backup stays if either rule keeps it. None: the rule is not used."""
+    """The rules for keeping backups. A backup stays if either rule keeps it. A rule that is None is not used."""
 
     latest: int | None = None
     within_s: float | None = None
@@ -43,7 +43,7 @@ class Retention(NamedTuple):
 
         Args:
             stored: The backups of one cluster, in the order of their log ids.
-            saved: The new backup, which is one of them.
+            saved: The new backup, which is also in `stored`.
             now: The time on this machine.
             is_intact: Verifies a file. It is only called if something could be deleted.
         """
@@ -65,7 +65,7 @@ class Retention(NamedTuple):
         if self.within_s is None:
             return []
         dates = [_time(each.about.taken_at) for each in stored]
-        # a clock that is ahead must not make all others look old
+        # If this machine's clock is ahead, it must not make all other backups look old.
         now = min([now, *(date for each, date in zip(stored, dates, strict=True) if date and each.path == saved)])
         first, following = len(stored), now
         for position, date in reversed(list(enumerate(dates))):

@@ -1,7 +1,7 @@
 """Saves a backup: chooses a node, downloads the backup from it, verifies and records the backup.
 
-Keys and checksums are checked as they arrive. A file gets its final name only after all of it was
-read back. If the node fails, another one is asked.
+Keys and checksums are checked as they arrive. A file gets its final name only after the whole file was read
+back. If the node fails, another node is asked.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from raftctl.session import Session
 from raftctl.text import human_seconds, node_list, printable
 
 FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
-"""The first part has the whole description."""
+"""The size of the first part of a download, which contains the whole description."""
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
 _SOON_S: Final = 1.0
 """If a part arrives within this time, the next part is twice as large."""
@@ -61,7 +61,7 @@ _LOST: Final = frozenset(
 
 
 class SavePlan(Plan, frozen=True, kw_only=True):
-    """`removed`: the only files that may be deleted after the backup."""
+    """The plan of `backup save`. Only the files in `removed` may be deleted after the backup."""
 
     keep: Retention
     forget: str | None
@@ -69,7 +69,11 @@ class SavePlan(Plan, frozen=True, kw_only=True):
 
 
 class Recording(NamedTuple):
-    """Whether a backup was recorded. `failure` says why not; it is empty if a later backup is recorded."""
+    """Whether a backup was recorded in the cluster.
+
+    `failure` says why the backup was not recorded. `failure` is empty if the cluster has recorded a later
+    backup.
+    """
 
     is_recorded: bool
     failure: str = ""
@@ -109,7 +113,11 @@ class Saved(NamedTuple):
 
 
 class Source(NamedTuple):
-    """A backup that a node has ready; `first` is its beginning, or the last byte of an unfinished file."""
+    """A backup that a node has ready.
+
+    `first` is the beginning of the backup or, when a download is resumed, the last byte of the unfinished
+    file.
+    """
 
     node: int
     id: str
@@ -118,7 +126,7 @@ class Source(NamedTuple):
 
 
 class _Arriving:
-    """Pieces that are read like a file."""
+    """Wraps an iterator of byte strings so that it can be read like a file."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = filter(None, pieces)
@@ -141,7 +149,7 @@ class Saver:
         self._skip_damaged = skip_damaged
         self._failed: dict[int, CtlError] = {}
         self._reported: set[tuple[int, str]] = set()
-        """Failures that were printed."""
+        """The failures that were already printed."""
 
     def plan(self, written: str, target: Target | None, keep: Retention, forget: str | None) -> SavePlan:
         """Return which node makes the backup, and which files are deleted afterwards.
@@ -170,7 +178,7 @@ class Saver:
             name="save_backup",
             what=f"save a backup{f' of node {node}' if node else ''} to {printable(written)}",
             cluster=observed.cluster,
-            tier=Tier.MILD,  # it runs unattended, and deletes only after a verified backup
+            tier=Tier.MILD,  # the command runs unattended, and deletes files only after a verified backup
             node=node,
             steps=[f"then delete {printable(str(path))}" for path in removed],
             details={"path": written, "removed": [str(path) for path in removed]},
@@ -182,10 +190,10 @@ class Saver:
     # -- into a file -------------------------------------------------------------------------------
 
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
-        """Save a backup, then delete older ones.
+        """Save a backup to a file, then delete older backups.
 
         Raises:
-            CtlError: It is not possible; the message says why.
+            CtlError: No node can make the backup, the download fails, or the file cannot be written.
         """
         observed = self._session.observe_with_leader()
         begun = self._begun(target, observed)
@@ -235,7 +243,7 @@ class Saver:
         return summary, final
 
     def _begun(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
-        """Return an unfinished file that can be resumed. Unfinished files that cannot are removed."""
+        """Return an unfinished file whose download can be resumed, and remove the files that cannot be resumed."""
         for path in target.parts(observed.cluster):
             about = described(path)
             part = PartFile(path)
@@ -299,11 +307,10 @@ class Saver:
     # -- into a pipe -------------------------------------------------------------------------------
 
     def to_stdout(self) -> tuple[int, BackupDescription, str]:
-        """Write the backup to standard output, without recording it. Return node, description and
-        checksum.
+        """Write the backup to standard output, without recording it. Return the node, the description and the checksum.
 
         Raises:
-            CtlError: It is not possible; the message says why.
+            CtlError: No node can make the backup, the download fails, or the output cannot be written.
         """
         source = self._make(self._session.observe_with_leader())
 
@@ -332,7 +339,7 @@ class Saver:
         """Ask the nodes for a backup, the most suitable node first.
 
         Raises:
-            CtlError: It is not possible; the message says why.
+            CtlError: No node can make the backup in time, or there is no quorum.
         """
         gives_up_at = time.monotonic() + _QUORUM_WITHIN_S
         while True:
@@ -370,10 +377,10 @@ class Saver:
             return self._chosen(observed)
 
     def _wait_for_busy(self) -> bool:
-        """Wait if a node was busy, and return whether one was.
+        """If any node was busy with another backup, wait a moment and return True.
 
         Raises:
-            CtlError: `busy`: the time is over.
+            CtlError: `busy` if there is no time left to wait.
         """
         busy = sorted(node for node, error in self._failed.items() if error.code == "busy")
         if not busy:
@@ -384,14 +391,14 @@ class Saver:
             raise CtlError(
                 "busy", message, hint="repeat the command when that backup has finished, or wait with a longer --timeout"
             )
-        self._failed = {}  # all are asked again
+        self._failed = {}  # all nodes are asked again
         return True
 
     def _next_node(self, node: int, error: CtlError) -> None:
-        """Note that a node failed.
+        """Record that a node failed, so that the next node is asked.
 
         Raises:
-            CtlError: No other one may be asked.
+            CtlError: The node's error, if the operator named this node and the node is not merely busy.
         """
         if error.code == "not_found":
             error = CtlError(
@@ -420,7 +427,7 @@ class Saver:
             raise CtlError("damaged", f"the data that node {node} sent is not a backup: {error.message}") from error
 
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
-        """Return the beginning of a backup; None: it is still being made."""
+        """Return the beginning of a backup, or None if the node is still making the backup."""
         wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S, is_needed=True)
         try:
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
@@ -461,7 +468,7 @@ class Saver:
         return summary
 
     def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
-        """Yield everything from `begin` on; a part that fails is asked for again a few times."""
+        """Yield the parts of the backup from byte `begin` on. A failed request for a part is retried a few times."""
         part, count, tries = source.first, FIRST_BYTES, 0
         while part.sha256 is None or begin < part.size_bytes:
             asked_at = time.monotonic()
@@ -501,7 +508,7 @@ def _read_back(part: PartFile, sha256: str) -> None:
     """Verify the file that was written.
 
     Raises:
-        CtlError: `damaged`: the file does not hold what was written.
+        CtlError: `damaged` if the file does not hold what was written.
     """
     digest = hashlib.sha256()
     with damage_named(str(part.path)):
@@ -516,7 +523,7 @@ def _read_back(part: PartFile, sha256: str) -> None:
 
 
 def name_left_out(session: Session, about: BackupDescription) -> None:
-    """List the damaged keys that a backup lacks, and make the exit code say so."""
+    """List the damaged keys that a backup lacks, and set the exit code to report them."""
     if about.left_out is not None:
         for line in about.left_out.lines:
             session.output.warn(printable(line))
@@ -524,7 +531,7 @@ def name_left_out(session: Session, about: BackupDescription) -> None:
 
 
 def record(session: Session, summary: Summary, path: str) -> Recording:
-    """Record this backup in the cluster, unless one with a later log id is recorded."""
+    """Record this backup in the cluster, unless a backup with a later log id is already recorded."""
     about = summary.about
     if about.left_out is not None:
         return Recording(is_recorded=False, failure="it lacks damaged keys")
@@ -565,8 +572,10 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
 
 
 def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
-    """Return whether the recorded backup is newer. A genuine record was written, at `revision`, after
-    the last entry of its backup.
+    """Return whether the recorded backup is newer than `mine`.
+
+    `revision` is the log index at which the record was written. A record is believed only if it was written
+    after the last entry of the backup that it describes.
     """
     return known.is_of(mine.cluster_id) and known.last_log_id > mine.last_log_id and known.last_log_id.index < revision
 
@@ -575,7 +584,7 @@ def read_record(session: Session) -> BackupRecord | None:
     """Return the record of the last backup. Without a quorum, return the copy that one node has.
 
     Raises:
-        CtlError: It is not possible; the message says why.
+        CtlError: The cluster does not answer, or refuses the read.
     """
     try:
         return _recorded(session)[0]

@@ -33,7 +33,7 @@ from raftctl.text import human_bytes
 PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024
 _FREED_PAUSE_S: Final = 0.005
-"""Fixed, as raftctl cannot see whether a node on the same disk is busy."""
+"""The pause is fixed, because raftctl cannot see whether a node on the same disk is busy."""
 _READ_BYTES: Final = 1024 * 1024
 _FREE_BYTES_MIN: Final = 1024 * 1024
 _FULL: Final = "free space there, or choose another location"
@@ -44,7 +44,7 @@ def refuse_pipe(path: Path, hint: Hint) -> None:
     """Refuse a pipe or a device, where a file cannot be saved, checked and renamed.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the path is a pipe or a device.
     """
     if is_pipe(path):
         raise usage(f"{path} is a pipe or a device, not a file", hint)
@@ -54,10 +54,10 @@ class Target:
     """A file, or a directory in which each backup has a name of its own."""
 
     def __init__(self, path: Path, written: str) -> None:
-        """Check the place for a backup.
+        """Check that a backup can be saved at `path`.
 
         Raises:
-            CtlError: `usage`, a backup cannot be saved there.
+            CtlError: `usage` if a backup cannot be saved there.
         """
         refuse_pipe(path.absolute(), Advice("to write to a pipe", Command("backup save", "-")))
         if path.is_symlink():
@@ -84,8 +84,9 @@ class Target:
         return sorted(_named(self.path, cluster, BACKUP_SUFFIX + PART_SUFFIX), reverse=True)
 
     def backups(self, cluster: str) -> dict[str, list[Stored]]:
-        """Return the backups of clusters with this name by cluster id, in the order of their log
-        ids: a recovery begins a new cluster with the old name.
+        """Return the backups of all clusters with this name, grouped by cluster id and ordered by log id.
+
+        Several clusters can have one name, because a recovery starts a new cluster with the old name.
 
         Raises:
             OSError: The file system reports an error.
@@ -108,14 +109,14 @@ class Target:
     def expendable(
         self, cluster: str, cluster_id: str, keep: Retention, forget: str | None, *, saved: Path | None, current: bool
     ) -> list[Path]:
-        """Return the backups that may be deleted after a new one.
+        """Return the backups that may be deleted after a new backup is saved.
 
         Args:
             cluster: The name of the cluster.
-            cluster_id: Its id.
-            keep: Which of its backups stay.
+            cluster_id: The id of the cluster.
+            keep: Which backups of that cluster stay.
             forget: The beginning of the id of another cluster, none of whose backups stay.
-            saved: The new backup; None: it is about to be made.
+            saved: The new backup, or None if it is not made yet.
             current: The new backup is not stale.
 
         Raises:
@@ -168,8 +169,9 @@ def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
 
 
 def described(path: Path) -> BackupDescription | None:
-    """Return the description in a complete or unfinished file; None: it is not complete, or the
-    file is not a backup.
+    """Return the description in a complete or unfinished file.
+
+    Return None if the description is incomplete, or if the file is not a backup.
     """
     try:
         with path.open("rb") as file:
@@ -197,8 +199,9 @@ def delete(path: Path) -> None:
 
 
 def _is_ours_alone(descriptor: int) -> bool:
-    """Return whether a deleted file has no other name and no other process has it open: only then
-    the system grants a lease for writing.
+    """Return whether a deleted file has no other name, and no other process has the file open.
+
+    The kernel grants a write lease only if no other process has the file open.
     """
     if os.fstat(descriptor).st_nlink != 0 or not hasattr(fcntl, "F_SETLEASE"):
         return False
@@ -213,7 +216,8 @@ class PartFile:
     """An unfinished file, locked while one process writes it.
 
     Raises:
-        CtlError: `locked`, `target_failed`.
+        CtlError: `locked` if another process is writing the file; `target_failed` if the file cannot be
+            written.
     """
 
     def __init__(self, path: Path) -> None:
@@ -238,14 +242,14 @@ class PartFile:
         self.size = 0
 
     def need(self, size_bytes: int) -> None:
-        """Check that the rest fits.
+        """Check that the disk has space for the rest of a backup of `size_bytes`.
 
         Raises:
-            CtlError: `target_failed`.
+            CtlError: `target_failed` if there is too little space.
         """
         status = os.statvfs(self.path.parent)
         free, missing = status.f_bavail * status.f_frsize, size_bytes - self.size
-        if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems do not say
+        if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems report no size
             raise _failed(
                 self.path.parent, f"has {human_bytes(free)} free, but the backup needs {human_bytes(missing)}", _FULL
             )

@@ -29,16 +29,22 @@ MARK_WAIT_S: Final = 30.0
 WAIT_S_MAX: Final = 600.0
 """The longest wait that a node accepts."""
 ROUNDS_MAX: Final = 3
-"""A write between two replies puts them at different entries, and a node that installs a snapshot
-may skip a mark.
+"""The number of attempts to compare the nodes.
+
+An attempt can fail because a write between two replies puts the nodes at different entries, or because a node
+that installs a snapshot skips the marker entry.
 """
 
 Answers = Mapping[int, DigestReply | CtlError]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """`answers`: the digest of each member at `index`, or its error. `marked`: an entry was
-    appended for the comparison. `damaged`: the fix for each node that reports damage in its own data.
+    """The result of comparing the digests of all members.
+
+    Attributes:
+        answers: The digest of each member at `index`, or the member's error.
+        marked: Whether a marker entry was appended for the comparison.
+        damaged: The fix for each node that reports damage in its own data.
     """
 
     cluster: str
@@ -57,7 +63,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def common(self) -> str | None:
-        """The digest that most nodes have, None if there is none."""
+        """The digest that most nodes have, or None if there is no such digest."""
         found = list(self.digests.values())
         return max(sorted(set(found)), key=found.count, default=None)
 
@@ -100,8 +106,8 @@ def compare(session: Session, at: int | None) -> Comparison:
     """Return every member's digest at one entry.
 
     Raises:
-        CtlError: No node answers, or none may be asked; `not_observed`, the nodes were never at the
-            same entry.
+        CtlError: No node answers, or no node may be asked; `not_observed` if the nodes were never at the same
+            entry.
     """
     observed = session.observe(full_timeout_for=ALL_NODES)
     members = observed.membership.members
@@ -148,7 +154,7 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
     digest.
     """
     codes = {node: reply.code for node, reply in answers.items() if isinstance(reply, CtlError)}
-    if "fatal" in codes.values():  # the node knows whether that was a failed read of its data
+    if "fatal" in codes.values():  # the node's alarms tell whether the fatal error was a failed read of its data
         observed = session.client.observe()
     alarmed = {status.node_id for status in observed.of_members if status.is_damaged}
     return sorted(alarmed | {node for node, code in codes.items() if code == "storage_failed"})
@@ -176,9 +182,7 @@ def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
 
 
 def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
-    """Return whether the nodes are all at the same entry. If not, computing their digests would be
-    wasted.
-    """
+    """Return whether all nodes are at the same entry. Digests of different entries cannot be compared."""
     statuses = [status for status in observed.statuses if status.node_id in nodes]
     return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
 

@@ -1,6 +1,6 @@
 """`raftctl explain`: effect, quorum now and after a failure, the next election, data to send.
 
-An observation and a plan go in, an `Explanation` comes out.
+The input is an observation and a plan, and the result is an `Explanation`.
 Source: docs/observing.md.
 """
 
@@ -235,7 +235,7 @@ def _loss(observed: Observation, node: int, when: str) -> list[Case]:
 
 
 def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
-    """Return the cases that one node is down, and that the worst additional failure happens too."""
+    """Return two cases: the node is down, and the node is down together with the worst further failure."""
     cases = _loss(observed, node, when)
     second = quorum.next_to_fail(observed, without=[node])
     if second is not None:
@@ -246,7 +246,7 @@ def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
 def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSend:
     """Return the size of a full transfer: the state machine, and the entries after its snapshot."""
     leader = observed.leader
-    if leader is not None and leader.etcd is not None:  # it sends its whole database
+    if leader is not None and leader.etcd is not None:  # etcd's leader sends its whole database
         return DataToSend(node, None, leader.etcd.size_bytes, why)
     entries = index_of(leader.last_log) - index_of(leader.snapshot) if leader is not None else None
     return DataToSend(node, entries, leader.data_bytes if leader is not None else None, why)

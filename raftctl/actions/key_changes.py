@@ -52,7 +52,7 @@ class Change(NamedTuple):
 
 
 class Keys:
-    """A number of keys, and the names of the first ones and of the last."""
+    """A count of keys, with the names of the first few keys and of the last key."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -114,7 +114,7 @@ def no_room(why: object) -> CtlError:
 
 
 def key_progress(session: Session, title: str, total: int) -> ProgressBar:
-    """Return the bar for work on `total` keys; a few keys get none."""
+    """Return the progress bar for work on `total` keys. No bar is shown for only a few keys."""
     quiet = session.flags.quiet or not session.output.for_people or total <= _BATCH_KEYS_MAX
     return ProgressBar(quiet=quiet, color=session.output.colors_stderr, title=title)
 
@@ -134,7 +134,7 @@ class KeyWriter:
         """Write in atomic batches.
 
         Args:
-            changes: Those of an approved plan.
+            changes: The changes of an approved plan.
             command: Describes the operation in the history of the cluster.
             participle: What is done to the keys, as in "12 keys are restored".
 
@@ -165,8 +165,10 @@ class KeyWriter:
         session.changes.seen()
 
     def _write(self, batch: Sequence[Change]) -> None:
-        """Write a batch. If a key in it was changed meanwhile, split the batch until only that key
-        is skipped. Split it too if it is larger than a proxy allows.
+        """Write a batch.
+
+        If a key of the batch has changed since the plan, split the batch until only that key is skipped. Also
+        split a batch that is larger than a proxy allows.
         """
         request_id = secrets.token_hex(16)
         change, client = batch[0], self._session.engine

@@ -1,7 +1,7 @@
 """Keys and values as lines of JSON, the format of `kv export` and `kv import`.
 
-A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the closing brace mark the
-first and the last line of an export, so that a cut export can be noticed. To any reader of JSON they are
+A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the closing brace mark the first
+and the last line of an export, so that a truncated export can be detected. To any JSON parser the tabs are
 white space, so programs and earlier versions of raftctl see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts the lines in a temporary file, so the
@@ -28,15 +28,17 @@ LINE_CHARACTERS_MAX: Final = 8 * VALUE_BYTES_MAX
 """JSON may take six characters for a byte."""
 _FIRST: Final = 1
 _LAST: Final = 2
-"""The number of tabs in the first and the last line of an export. An only line has their sum."""
+"""The number of tabs that mark the first and the last line of an export. A single line has the sum of both."""
 _FORM: Final = (
     """each line must be one object, such as {"key": "a", "value": "text"}; to convert an array: jq -c '.[]' FILE"""
 )
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """Base64 takes precedence and `revision` is ignored, so that the items of a list can be read.
-    `kv list -o jsonl` has them in `data`, beside the fields of its document.
+    """One line of input.
+
+    The base64 fields take precedence and `revision` is ignored, so that the output of `kv list -o jsonl` can
+    be imported too. That output has each item in `data`, next to the fields of the JSON document.
     """
 
     key: str | None = None
@@ -56,9 +58,9 @@ class Completeness(msgspec.Struct):
     """What the lines of a file say about the exports in it. Files may have been joined or sorted.
 
     Attributes:
-        keys: The lines with a key.
-        begun: The first lines of exports.
-        ended: The last lines of exports.
+        keys: The number of lines with a key.
+        begun: The number of lines that begin an export.
+        ended: The number of lines that end an export.
     """
 
     keys: int = 0
@@ -81,7 +83,7 @@ def encode_line(key: bytes, value: bytes, *, first: bool = False, last: bool = F
 
 
 class ExportWriter:
-    """Writes the lines of an export. The latest key is held back, as only `finish` knows that it is the last."""
+    """Writes the lines of an export. The latest key is held back, because only `finish` knows which key is the last."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
@@ -108,13 +110,13 @@ def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
 
 
 def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values of a file in order, once all of it is known to be valid.
+    """Yield the keys and values of a file in order, once the whole file is known to be valid.
 
     Args:
         seen: Is filled in before the first key is yielded.
 
     Raises:
-        CtlError: `usage` names the first wrong line; `target_failed`: there is no temporary space.
+        CtlError: `usage` with the first invalid line; `target_failed` if there is no temporary space.
     """
     database, lines = sqlite3.connect(""), _lines(stream, name)
     seen = seen or Completeness()
@@ -146,7 +148,7 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
             while line := text.readline(LINE_CHARACTERS_MAX + 1):
                 yield line
         finally:
-            text.detach()  # it would close standard input
+            text.detach()  # otherwise the wrapper would close standard input
     except (OSError, UnicodeError) as error:
         raise usage(f"{name} cannot be read: {error}") from error
 

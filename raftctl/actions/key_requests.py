@@ -18,7 +18,7 @@ from raftctl.session import Session
 T = TypeVar("T")
 
 PAGE_KEYS = 20_000
-"""The most that an endpoint returns."""
+"""The most keys that an endpoint returns in one page."""
 _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
 _NODES_RUNNING = Advice("check that the nodes are running", Command("status"))
@@ -27,12 +27,12 @@ _RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
 
 
 def until_decided(session: Session, attempt: Callable[[], T]) -> T:
-    """Retry until the answer is final. Repeating a write is safe: its request id makes it happen
-    once.
+    """Retry until the answer is final. Repeating a write is safe, because its request id makes it take effect
+    only once.
 
     Raises:
-        CtlError: The final answer, or the last one at the deadline. An attempt that may have been
-            carried out takes precedence over a later one that was not.
+        CtlError: The final error, or the last error at the deadline. An attempt that may have been carried
+            out takes precedence over a later attempt that was not.
     """
     try_for_s = session.timeout_s
     last: CtlError | None = None
@@ -43,11 +43,12 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
             return attempt()
         except CtlError as error:
             is_open = unknown is not None and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
-            if not (error.is_transient or error.code in _RESTARTING or is_open):  # a refusal decides no earlier attempt
+            # A refusal does not tell whether an earlier attempt took effect.
+            if not (error.is_transient or error.code in _RESTARTING or is_open):
                 raise
             unknown = error if error.outcome_unknown else unknown
             was_too_late = isinstance(error, NoTimeLeftError) or error.code == "out_of_time"
-            if last is None or not was_too_late:  # such an attempt says nothing about the cluster
+            if last is None or not was_too_late:  # an attempt that had no time left says nothing about the cluster
                 last = error
             if not session.deadline.again(every_s=0.2):
                 raise _deadline_error(last, unknown, try_for_s) from error

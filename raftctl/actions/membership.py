@@ -31,8 +31,7 @@ from raftctl.text import are, by_count, counted, node_list
 
 
 def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
-    """Poll the nodes for a plan. Retry briefly while the last membership change has not reached them
-    all.
+    """Poll the nodes for a plan. Retry briefly while the last membership change has not reached every node.
 
     Raises:
         CtlError: No node answers.
@@ -45,7 +44,7 @@ def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_
 
 
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
-    """Add a learner. It causes traffic, but changes no quorum."""
+    """Add a learner. A learner causes replication traffic, but changes no quorum."""
     membership = observed.membership
     known = node in membership.members
     same = known and membership.nodes.get(node) == address
@@ -116,7 +115,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     check_member(observed, node)
     rules = []
     is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
-    if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses it at once
+    if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses contact with the follower at once
         rules = [
             finding(
                 "quorum-without-target",
@@ -294,7 +293,7 @@ def _change(
 
 
 def _expectation(leader: NodeStatus | None) -> Expect | None:
-    """The plan relies on this leader, its term, and these members."""
+    """Return the condition of the request: the leader, its term and the members are as the plan saw them."""
     if leader is None:
         return None
     return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)

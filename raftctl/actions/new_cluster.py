@@ -1,6 +1,6 @@
 """Plans a new cluster that starts from a backup, and uploads the backup to its first node.
 
-The node reports how many bytes it has received, so an interrupted upload resumes. Once the cluster
+The first node reports how many bytes it has received, so an interrupted upload can resume. Once the cluster
 exists, the node only reports its cluster id.
 """
 
@@ -31,10 +31,10 @@ from raftctl.session import CREDENTIALS_HINT, Session
 from raftctl.text import for_shell, listed, node_list, printable
 
 _PART_BYTES: Final = 700 * 1024
-"""The most that a node takes."""
+"""The largest part that a node accepts."""
 _CHECKSUM_BYTES: Final = 32
 _CHECK_WAIT_S: Final = 600.0
-"""After the last part the node reads the whole backup and writes its state."""
+"""The time limit for the last part, after which the node reads the whole backup and writes its state."""
 _RETRY_S: Final = 0.5
 _MAY_START: Final = frozenset({"", IS_IT_THERE, ENDPOINT_HINT})
 """The hints of the errors that a node causes while it starts."""
@@ -46,8 +46,8 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
     Attributes:
         checksum: The checksum of the backup that was read. No other backup is uploaded.
         first: The node that gets the backup.
-        cluster_id: The id that the cluster gets. It follows from backup and node, so a node that
-            was emptied again meanwhile does not have it.
+        cluster_id: The id of the new cluster. The id is derived from the backup and the first node's
+            incarnation, so a node that was emptied again meanwhile would get a different id.
         has_begun: An earlier command made the cluster, and nothing is uploaded.
     """
 
@@ -102,8 +102,9 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
 
 
 def choose_context(session: Session, urls: Sequence[str]) -> None:
-    """Use the current context only if a node is one of its endpoints, so that its token does not go
-    to the machines of a rehearsal.
+    """Use the current context only if one of the given nodes is an endpoint of that context.
+
+    Otherwise the context's token would be sent to the machines of a restore rehearsal.
     """
     settings = session.settings
     if session.flags.context is not None:
@@ -125,8 +126,8 @@ def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bo
 def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, NodeStatus]:
     """Return the status at the address of each member.
 
-    An unreachable node may still be starting, so it is polled again for a while. A node that rejects
-    the credentials is not.
+    An unreachable node may still be starting, so it is polled again for a while. A node that rejects the
+    credentials is not polled again.
     """
     urls = [address.management for address in members.values()]
     client, starting = session.engine_at(urls), session.deadline.within(STARTED_WITHIN_S)
@@ -156,9 +157,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
 
 
 def ask_again(client: HttpClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
-    """Return the status at each URL, or why there is none; the last answers if the deadline cut the
-    poll short.
-    """
+    """Return the status or the error at each URL. If the deadline cut the poll short, return the previous answers."""
     answers = client.statuses_at([*last])
     return dict(last if any(isinstance(answer, NoTimeLeftError) for answer in answers.values()) else answers)
 
@@ -180,9 +179,7 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
 
 
 def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
-    """Return whether empty nodes may form a cluster. An empty node does not know if it once was a
-    member.
-    """
+    """Return the rule that the empty nodes may form a cluster. An empty node does not know whether it once was a member."""
     return no_living_cluster(members, _signs_beside(session, members), "", session.settings.context_name)
 
 
@@ -201,7 +198,7 @@ def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: S
 
 
 class BackupUpload:
-    """The backup of a plan, for its first node."""
+    """Uploads the backup of a plan to the plan's first node."""
 
     def __init__(self, session: Session, plan: RestorePlan) -> None:
         self._session = session
@@ -210,10 +207,11 @@ class BackupUpload:
         self._node = plan.first
 
     def run(self) -> Observation:
-        """Return the new cluster, once it has a leader.
+        """Upload the backup if necessary, and return an observation of the new cluster once it has a leader.
 
         Raises:
-            CtlError: It is not possible; the message says why.
+            CtlError: The upload fails, the node creates a different cluster than planned, or no leader
+                appears in time.
         """
         if not self._plan.has_begun:
             with self._file.open("rb") as file:

@@ -1,4 +1,4 @@
-"""Asks all nodes for a report, and says why some nodes gave none."""
+"""Asks all nodes for a report, and explains why some nodes sent no report."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ T = TypeVar("T")
 
 
 class Reports(Generic[T]):
-    """The replies of all nodes that give one.
+    """The reports of all nodes that sent one.
 
     Args:
         what: Names the report in messages.
 
     Attributes:
-        found: By node.
+        found: The reports by node id.
         missing: A sentence for every other node. Unreachable endpoints of former members are left out.
     """
 
@@ -44,10 +44,10 @@ class Reports(Generic[T]):
                 self.missing.append(f"no {what} from node {node}: {reply.message}")
 
     def require_any(self, session: Session) -> None:
-        """Warn of the missing reports.
+        """Warn about the missing reports.
 
         Raises:
-            CtlError: There is none at all.
+            CtlError: No node sent a report.
         """
         if not self.found:
             raise self._error or CtlError("not_supported", "; ".join(self.missing), hint="upgrade the nodes")

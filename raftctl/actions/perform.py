@@ -1,7 +1,7 @@
 """Approves a plan (rules, dry run, confirmation), and carries out actions with a check of the effect.
 
-Accepted is not done. If a node answers before the effect, or its reply is lost, the cluster is
-polled until the effect is observed or `--timeout` expires (exit 7).
+A request that was accepted has not necessarily taken effect. If a node answers before the effect, or its
+reply is lost, the cluster is polled until the effect is observed or `--timeout` expires (exit 7).
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ def approve(session: Session, *plans: Plan) -> bool:
     """Check the rules of plans of one kind, and have the operator confirm them.
 
     Returns:
-        Whether to carry them out. A dry run shows them instead.
+        Whether to carry out the plans. A dry run shows the plans instead.
 
     Raises:
-        CtlError: A rule refuses one, `--confirm` names another cluster, or they were not confirmed.
+        CtlError: A rule refuses a plan, `--confirm` names another cluster, or the operator did not confirm.
     """
     judged = _judged(session, plans)
     if session.flags.dry_run:
@@ -57,14 +57,15 @@ def approve(session: Session, *plans: Plan) -> bool:
             if session.flags.verbose:
                 session.output.note(rules_table(plan.findings))
             raise error
-    if len(judged) > 1 or judged[0].tier is not Tier.MILD:  # else the one request is refused, and no question is asked
+    # A single mild plan asks no question, so the node's own refusal is enough.
+    if len(judged) > 1 or judged[0].tier is not Tier.MILD:
         _check_roles(session, judged)
     _ask(session, judged)
     return True
 
 
 def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
-    """Check the caller's role on the nodes that act; for a plan without a node, on the leader."""
+    """Check the caller's role on the nodes that act. For a plan without a node, check the role on the leader."""
     role, seen = ROLES.get(plans[0].name), session.seen
     if role is not None and seen is not None:
         nodes = {plan.node or (seen.view.node_id if seen.view else 0) for plan in plans}
@@ -81,7 +82,7 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
     """Carry out all actions and print the results. All requests are sent before any effect is
     awaited.
 
-    Nodes that are left out cause a warning first, are rows of the result, and make the exit code
+    For each node that is left out, a warning is printed first and the result has a row. The exit code is then
     10.
 
     Raises:
@@ -107,10 +108,10 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
 
 
 def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[], Action]]) -> None:
-    """Confirm `whole` once, then plan and carry out each step when the one before was observed.
+    """Confirm `whole` once, then plan and carry out each step after the effect of the previous step was observed.
 
     Raises:
-        CtlError: The first step that was refused or not observed; those before it are printed.
+        CtlError: The first step that was refused or not observed; the results of earlier steps are printed.
     """
     if session.explains:
         perform(session, [whole])
@@ -128,7 +129,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
 
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
-    """Ask once for all plans; they are of the same kind."""
+    """Ask for one confirmation that covers all plans. The plans are of the same kind."""
     first = max(plans, key=lambda plan: list(Tier).index(plan.tier))
     findings = [item for plan in plans for item in plan.findings]
     others = [plan.node or 0 for plan in plans if plan is not first]
@@ -145,7 +146,7 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
 
 
 def show_rules(session: Session, findings: Sequence[Finding]) -> None:
-    """Print the rules of a plan on stderr: all of them with `--verbose`, else a summary."""
+    """Print the rules of a plan on stderr: every rule with `--verbose`, otherwise a summary."""
     for part in rules_summary(findings, verbose=session.flags.verbose):
         session.output.note(part)
 
@@ -169,9 +170,7 @@ def warn_of(session: Session, findings: Sequence[Finding]) -> None:
 
 
 class _Sent(msgspec.Struct, frozen=True):
-    """A request whose effect the node did not observe. `how`: `accepted`, or `sent` if the reply
-    was lost.
-    """
+    """A request whose effect the node did not observe. `how` is `accepted`, or `sent` if the reply was lost."""
 
     action: Action
     reply: ActionReply
@@ -179,7 +178,7 @@ class _Sent(msgspec.Struct, frozen=True):
 
 
 def _do(session: Session, actions: Sequence[Action], results: list[ActionReply]) -> None:
-    """Add observed results to `results`.
+    """Carry out the actions, and add each observed result to `results`.
 
     Raises:
         CtlError: The first action that was refused or not observed.
@@ -201,7 +200,8 @@ def _do(session: Session, actions: Sequence[Action], results: list[ActionReply])
     if waiting:
         with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
             _see(session, waiting, results, bar)
-    if refused is not None and first and refused.code == "precondition_failed":  # the node knows only its own request
+    # The node's message does not mention the snapshot that was taken first.
+    if refused is not None and first and refused.code == "precondition_failed":
         message = (
             "the snapshot was taken, but the rest was refused, because the leader or the term has changed since the plan"
         )
@@ -224,7 +224,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
     """Poll until all effects are observed.
 
     Raises:
-        CtlError: `not_observed`, the first that is not in time.
+        CtlError: `not_observed` for the first effect that is not observed in time.
     """
     last = ""
     left = list(waiting)
@@ -262,7 +262,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
 def _show_results(
     session: Session, actions: Sequence[Action], results: Sequence[ActionReply], not_done: Sequence[ActionReply]
 ) -> None:
-    """`-o name` prints the nodes at which the action succeeded."""
+    """Print the results of the actions. `-o name` prints only the nodes at which the action succeeded."""
     order = {action.node: at for at, action in enumerate(actions)} if not not_done else {}
     rows = sorted((*results, *not_done), key=lambda row: (order.get(row.node, 0), row.node))
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
@@ -278,7 +278,9 @@ def _show_results(
 
 
 def _result_line(reply: ActionReply) -> str:
-    """Begin with the node that replied, unless it answers for the whole cluster."""
+    """Return a result as one line. The line begins with the node that replied, unless the reply is about the
+    whole cluster.
+    """
     if reply.action == "transfer_leader" and reply.changed:
         return f"leadership transferred: {sentence(reply)}"
     if reply.action in _OF_THE_CLUSTER or (reply.action == "init" and "members" in reply.requested):
@@ -290,7 +292,7 @@ def sentence(reply: ActionReply) -> str:
     """Return the result as text, and say so if nothing was changed."""
     text = _effect_text(reply)
     if text is None and reply.detail and reply.action != "allow_next_revert":
-        return printable(reply.detail)  # the node says itself if it was so already
+        return printable(reply.detail)  # the node's own text already says if there was nothing to change
     text = text or printable(reply.detail) or reply.action.replace("_", " ") + " done"
     return text if reply.changed else f"{text} (nothing to change)"
 
@@ -315,7 +317,7 @@ def _effect_text(reply: ActionReply) -> str | None:
 
 
 def print_plans(session: Session, plans: Sequence[Plan], names: Sequence[object] = ()) -> None:
-    """Print plans as the result of a dry run. `names`: for `-o name`, in place of their nodes."""
+    """Print plans as the result of a dry run. `-o name` prints `names`, if given, in place of the plans' nodes."""
     data = [plan.data for plan in plans]
     view: list[Part] = []
     for plan in plans:
@@ -330,7 +332,7 @@ def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
     """Print the plans.
 
     Raises:
-        CtlError: A rule refuses one of them.
+        CtlError: A rule refuses one of the plans.
     """
     print_plans(session, plans)
     errors = [error for plan in plans if (error := refusal(plan.findings, plan.what)) is not None]

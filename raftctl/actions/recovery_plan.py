@@ -34,7 +34,7 @@ def plan_recovery(
     """Show the plan, and write it to the new file `to`.
 
     Raises:
-        CtlError: `refused`, a check failed; usage.
+        CtlError: `refused` if a check failed; `usage` if the input is invalid.
     """
     reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
@@ -62,7 +62,7 @@ def plan_recovery(
 
 
 def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
-    """Return the plan. Its term and index are higher than any that the old cluster can have used."""
+    """Return the plan. Its term and index are higher than any term and index that the old cluster can have used."""
     last = [report.last for report in choice.survivors]
     term, index = first_numbers(max(one.term for one in last), max(one.index for one in last), now_s)
     chosen = choice.chosen
@@ -91,7 +91,7 @@ def _entry(log_id: LogId) -> EntryId:
 
 
 def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
-    """Return the latest boot of each node that any survivor knows."""
+    """Return the latest boot of each node, as far as any survivor knows it."""
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
         identity = report.identity
@@ -104,7 +104,7 @@ def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
 
 
 _REPORT_BYTES_MAX = 64 * 1024 * 1024
-"""A report lists every segment of a log."""
+"""The size limit of a report. The limit is large because a report lists every segment of a log."""
 
 
 def _read(name: str) -> Report:
@@ -122,7 +122,7 @@ def _write(path: Path, data: bytes) -> None:
     """Write a new file, durably.
 
     Raises:
-        CtlError: It is not possible; the message says why.
+        CtlError: `usage` if the file exists; `output_failed` if the file cannot be written.
     """
     try:
         with path.open("xb") as file:

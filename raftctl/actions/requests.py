@@ -8,7 +8,10 @@ import msgspec
 
 
 class Request(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The parameters of an action. An action without parameters that `explain` does not offer uses this class itself."""
+    """The parameters of an action.
+
+    This base class is used directly for actions that have no parameters and that `explain` does not offer.
+    """
 
 
 class Heartbeat(Request, frozen=True):
@@ -58,7 +61,7 @@ class AddEtcdLearner(Request, frozen=True):
 
 
 class ChangeVoters(Request, frozen=True):
-    """`retain`: former voters stay as learners."""
+    """A change of the voters. With `retain`, former voters stay as learners."""
 
     voters: Sequence[int]
     retain: bool
@@ -74,7 +77,7 @@ class Init(Request, frozen=True):
 
 
 class SetRuntimeConfig(Request, frozen=True):
-    """None leaves a switch as it is."""
+    """New values for the runtime switches of a node. None leaves a switch as it is."""
 
     enable_tick: bool | None = None
     enable_heartbeat: bool | None = None

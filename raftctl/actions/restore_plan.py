@@ -1,5 +1,5 @@
-"""Plans `backup restore-keys`: compares a backup with the cluster, and notes each change with the
-revision that it saw.
+"""Plans `backup restore-keys`: compares a backup with the cluster, and records each change together with the
+key's current revision.
 
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
@@ -31,7 +31,7 @@ class Request(NamedTuple):
 
     Attributes:
         prefix: Keys with this prefix, unless `only` names some.
-        only: These keys.
+        only: The keys to restore, by name.
         after: Only what was written after this revision; newer values in the cluster stay.
         missing: Only keys that the cluster does not have.
         deletes: Delete keys that the backup does not have.
@@ -63,8 +63,9 @@ class Fate(enum.StrEnum):
 
 
 class RestorePlan(Plan, frozen=True, kw_only=True):
-    """`changes` has everything that may be written. `remarks` are the steps that say what is skipped,
-    and why.
+    """The plan of `backup restore-keys`.
+
+    `changes` has everything that may be written. `remarks` are the steps that say what is skipped, and why.
     """
 
     changes: Changes
@@ -73,8 +74,9 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 
 
 def fate_of(change: Change, request: Request, history: History, end: int) -> Fate | None:
-    """Return what happens to a difference; None: it was not asked for. `end`: the backup's last
-    index.
+    """Return what happens to a key that differs, or None if the request does not cover the key.
+
+    `end` is the last log index of the backup.
     """
     if request.missing and change.revision is not None:
         return None
@@ -115,10 +117,11 @@ class Planner:
         self._selected = 0
 
     def plan(self, cluster: str, changes: Changes) -> RestorePlan:
-        """Read the whole backup and compare it.
+        """Read the whole backup and compare it with the cluster.
 
         Raises:
-            CtlError: `damaged`, `key_not_found`.
+            CtlError: `damaged` if the backup is damaged; `key_not_found` if the backup lacks a key that was
+                named.
         """
         about, request, keys = self._backup.about, self._request, self._keys
         for change in differences(self._saved(), self._present()):
@@ -242,7 +245,7 @@ class Planner:
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
-    """Compare two sequences in the order of the keys."""
+    """Yield the differences between two sequences of rows that are both sorted by key."""
     old, now = next(wanted, None), next(present, None)
     while old is not None or now is not None:
         if now is None or (old is not None and old.key < now.key):

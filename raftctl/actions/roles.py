@@ -1,4 +1,4 @@
-"""The caller's role as a rule of every plan: it is checked before the first change, also in a dry run."""
+"""Checks the caller's role as a rule of every plan. The check runs before the first change, and in a dry run too."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ ROLES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("purge_log", "allow_next_revert", "runtime_config", "start_raft", "remove_retired"), "admin"),
     **dict.fromkeys(("init", "restore", "add_learner", "set_address", "change_voters", "remove_member"), "admin"),
 }
-"""The least role that a plan needs, by its name. Runbooks have `Runbook.role`."""
+"""The lowest role that each plan needs, by the plan's name. Runbooks declare `Runbook.role` instead."""
 
 
 def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> None:
     """Ask each node whether the caller has a role. Each node has a tokens file of its own.
 
-    A node that does not answer, or is too old to be asked, refuses the change itself. etcd has
-    other roles, which its client checks.
+    A node that does not answer, or is too old to be asked, is skipped: it checks the role itself when the
+    change arrives. etcd has different roles, which the etcd client checks.
 
     Raises:
-        CtlError: `forbidden`.
+        CtlError: `forbidden` if a node denies the role.
     """
     if session.settings.engine is Engine.ETCD or not nodes or session.deadline.is_over:
         return

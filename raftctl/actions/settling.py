@@ -25,7 +25,11 @@ _OF_A_MOMENT: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
 
 
 class Settling:
-    """The time that a cluster gets to settle: a few of its own elections if that may help, else `TRANSIENT_S`."""
+    """The time that a cluster gets to settle.
+
+    The time is a few election timeouts, but at least `_STALL_S`, if waiting may help. Otherwise it is
+    `TRANSIENT_S`.
+    """
 
     def __init__(self, session: Session, first: Observation, most_s: float = math.inf) -> None:
         election_s = max((status.election_timeout_max_ms or 0.0 for status in first.statuses), default=0.0) / 1000
@@ -35,7 +39,7 @@ class Settling:
         self._output, self._is_noted = session.output, False
 
     def again(self, observed: Observation) -> bool:
-        """Wait a moment, and return whether to poll again after this poll."""
+        """Wait a moment, and return whether the caller should poll again."""
         if self._short.again(_POLL_EVERY_S):
             return True
         if not _may_settle(observed) or not self._long.again(_POLL_EVERY_S):
@@ -53,7 +57,7 @@ def _may_settle(observed: Observation) -> bool:
 
 
 def settled_plan(session: Session, observe: Callable[[], Observation], plan: Callable[[Observation], Action]) -> Action:
-    """Return the plan of an action, made again while the cluster settles."""
+    """Return the plan of an action. While the cluster settles, the action is planned again."""
     observed = observe()
     settling = Settling(session, observed, 0.0 if session.flags.dry_run or session.explains else session.timeout_s / 2)
     while True:

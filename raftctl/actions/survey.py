@@ -20,8 +20,8 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
     """Return what runs at the addresses.
 
     Args:
-        addresses: Those of the members.
-        others: Further URLs, which may belong to any cluster: only a status counts there.
+        addresses: The addresses of the members.
+        others: Further URLs, which may belong to any cluster. Such a URL counts only if it returns a status.
     """
     urls = list(dict.fromkeys(url for url in (*(address.management for address in addresses), *others) if url))
     answers = session.engine_at(urls).statuses_at(urls) if urls else {}

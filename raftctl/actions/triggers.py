@@ -33,13 +33,11 @@ from raftctl.session import Session
 from raftctl.text import human_seconds, listed, node_list, printable
 
 UPTO_SNAPSHOT: Final = 0
-"""In place of an index: the end of each node's own snapshot."""
+"""A value of `upto` that means the end of each node's own snapshot."""
 
 
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Action:
-    """Start an election. It is severe if it has no pre-vote and there is a leader, because it deposes
-    that leader.
-    """
+    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader."""
     status = reachable_status(observed, node)
     leader = observed.leader
     leads = leader is not None and leader.node_id == node
@@ -165,7 +163,7 @@ def purge_log(
 
     Args:
         upto: The last entry to delete, or `UPTO_SNAPSHOT`.
-        everywhere: The command is for all nodes, and so are its hints.
+        everywhere: The command is for all nodes, so its hints are for all nodes too.
         snapshots: The node takes a snapshot first if its present snapshot ends too early.
     """
     status = reachable_status(observed, node)
@@ -256,8 +254,9 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
 
 
 def allow_next_revert(session: Session, observed: Observation, to: int, *, allow: bool, ttl_s: float) -> Action:
-    """Granting the permission is severe, as the node may have forgotten votes. Revoking it is
-    mild.
+    """Grant or revoke the permission to rejoin with less data.
+
+    Granting is severe, because the node may have forgotten votes. Revoking is mild.
     """
     leader = leader_of(session, observed)
     check_member(observed, to)
@@ -294,9 +293,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
 
 
 def start_engine(session: Session, observed: Observation, node: int, run: RunSummary | None) -> Action:
-    """Start a stopped engine. `run` is the run that the cluster knows of, which may have stopped the
-    engine.
-    """
+    """Start a stopped engine. `run` is the runbook run that the cluster knows of, which may have stopped the engine."""
     status = reachable_status(observed, node)
     holder = run if run is not None and node in run.nodes and status.stopped else None
     text = "no run is using the node" if holder is None else printable(holder.text)
@@ -340,8 +337,8 @@ def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
 
 
 def left_out(observed: Observation, later: Command) -> list[LeftOut]:
-    """Return the members that `--all` includes but that are unreachable or stopped. `later` is the
-    command to repeat for each of them, without `--node`.
+    """Return the members that `--all` includes but that are unreachable or stopped. `later` is the command to
+    repeat for each such member, without `--node`.
     """
     out = []
     for report in observed.nodes:
@@ -361,7 +358,7 @@ def reachable_status(observed: Observation, node: int) -> NodeStatus:
     """Return the status of a node.
 
     Raises:
-        CtlError: It does not answer, or does not exist.
+        CtlError: The node does not answer, or does not exist.
     """
     report = observed.report(node)
     if report is None:

@@ -1,8 +1,8 @@
 """`backup save` on etcd: snapshots in a directory, with the retention and record of every backup.
 
-A snapshot says nothing about itself, so its name carries cluster, time and revision. The revision
-takes the place of a log id. It goes back when etcd is restored without raftctl, so a backup is deleted only
-if it is among the oldest both by revision and by time.
+A snapshot has no description, so its file name carries the cluster, the time and the revision. The revision
+takes the place of a log id. The revision decreases when etcd is restored without raftctl, so a backup is
+deleted only if it is among the oldest both by revision and by time.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class SnapshotTarget(Target):
 
 
 class SnapshotSaver(Saver):
-    """One `backup save` on etcd. Without a quorum it saves what a member has, and says so."""
+    """One run of `backup save` on etcd. Without a quorum, the command saves one member's data and reports that."""
 
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
         about, pieces = self._snapshot()

@@ -1,4 +1,4 @@
-"""Members of etcd: adding one, and moving leadership off one."""
+"""Actions on the members of etcd: adding a member, and moving leadership away from a member."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ _MEMBER: Final = re.compile(r"(?P<name>[^\s=,/]+)=(?P<url>https?://[^\s=,/]+:\d+
 
 
 def parse_member(member: str) -> tuple[str, str]:
-    """Return name and peer URL of `NAME=PEER-URL`. Raises: CtlError: usage."""
+    """Return the name and the peer URL in `NAME=PEER-URL`.
+
+    Raises:
+        CtlError: `usage` if the text does not have that form.
+    """
     found = _MEMBER.fullmatch(member)
     if found is None:
         raise usage(f"{member!r} is not a valid name and peer URL", "write NAME=PEER-URL, as in cp4=https://10.0.0.4:2380")
@@ -30,7 +34,7 @@ def parse_member(member: str) -> tuple[str, str]:
 
 
 def add(client: EtcdClient, observed: Observation, member: str) -> Action:
-    """Add a learner, which may be started afterwards. `member`: `NAME=PEER-URL`."""
+    """Add a learner, which may be started afterwards. `member` has the form `NAME=PEER-URL`."""
     name, url = parse_member(member)
     membership = observed.membership
     places = dict.fromkeys(address.raft for address in membership.nodes.values())
@@ -85,7 +89,7 @@ def has_peer_url(observed: Observation, url: str) -> bool:
 
 
 def drain(session: Session, observed: Observation, node: int) -> Action:
-    """Hand over to the voter with the smallest lag, if the node leads."""
+    """If the node leads, transfer leadership to the voter with the smallest lag."""
     leader = leader_of(session, observed)
     check_member(observed, node)
     if leader is None or leader.node_id != node:

@@ -1,4 +1,4 @@
-"""Saves a snapshot of etcd to a file, as etcd's own restore takes it, and verifies one.
+"""Saves a snapshot of etcd to a file in the format that etcd's own restore reads, and verifies such files.
 
 Source: etcdutl's snapshot code: the database, whose size is a multiple of 512, followed by its
 SHA-256.
@@ -28,12 +28,16 @@ from raftctl.text import printable
 _HASH_BYTES: Final = 32
 _BLOCK_BYTES: Final = 512
 _MAGIC: Final = bytes.fromhex("edda0ced")
-"""Of a bbolt database, after the 16 bytes of its first page's header."""
+"""The magic number of a bbolt database. It follows the 16-byte header of the first page."""
 _PIECE_BYTES: Final = 1 << 20
 
 
 def snapshot_path(file: str) -> Path:
-    """Return the absolute path of a file that can be written. Raises: CtlError: usage."""
+    """Return the absolute path for a snapshot file.
+
+    Raises:
+        CtlError: `usage` if no file can be written there.
+    """
     path = path_of(file, file, code="usage")
     refuse_pipe(path, "name a file")
     path = path.absolute()
@@ -54,10 +58,13 @@ def source_of(observed: Observation, node: int | None) -> NodeStatus:
 
 
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
-    """Write the pieces to `path`, once all are there and their hash is right; return size and
-    SHA-256 of the file.
+    """Write the pieces of a snapshot to a file, and return the size and the SHA-256 of the file.
 
-    Raises: CtlError: damaged, or the file cannot be written. An older file is kept then.
+    The file appears at `path` only after all pieces have arrived and their hash matches.
+
+    Raises:
+        CtlError: The snapshot is `damaged`, or the file cannot be written. An older file at `path` is then
+            kept.
     """
     part = path.with_name(f"{path.name}.{os.getpid()}.part")
     try:
@@ -83,14 +90,15 @@ def is_snapshot(stream: BinaryIO) -> bool:
 
 
 def has_hash(size: int) -> bool:
-    """Return whether a file of this size can end with a hash; a database itself is whole blocks."""
+    """Return whether a file of this size can end with a hash. A database without a hash consists of whole blocks."""
     return size % _BLOCK_BYTES != 0
 
 
 def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
-    """Check the hash at the end of a snapshot; return its size and SHA-256.
+    """Check the hash at the end of a snapshot, and return the snapshot's size and SHA-256.
 
-    Raises: CtlError: damaged.
+    Raises:
+        CtlError: `damaged` if the hash does not match.
     """
     hint = "use another snapshot (a database that was copied from a data directory has no hash to check)"
     try:
@@ -100,7 +108,13 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
 
 
 def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:
-    """The last bytes are the hash of the others, so they are held back from the hash."""
+    """Pass the pieces of a snapshot to `write`, verify them, and return the snapshot's size and SHA-256.
+
+    A snapshot ends with the hash of all earlier bytes, so the last bytes are left out of the computed hash.
+
+    Raises:
+        CtlError: `damaged` if the snapshot is truncated or the hash does not match.
+    """
     whole, digest, tail, size = hashlib.sha256(), hashlib.sha256(), b"", 0
     for piece in pieces:
         write(piece)

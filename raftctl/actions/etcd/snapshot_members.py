@@ -15,10 +15,10 @@ import msgspec
 from raftctl.client.etcd.messages import Member
 
 _HEADER_BYTES: Final = 16
-"""Of a page, of each of its elements, and of a bucket."""
+"""The size of the header of a page, of each element of a page, and of a bucket."""
 _BRANCH: Final = 1
 _ELEMENTS_MAX: Final = 1000
-"""Of a tree of buckets or members, which has some ten."""
+"""The most elements that are read from a tree of buckets or members. A real tree has about ten."""
 
 
 class _Stored(msgspec.Struct, rename={"peer_urls": "peerURLs", "client_urls": "clientURLs", "is_learner": "isLearner"}):
@@ -30,13 +30,13 @@ class _Stored(msgspec.Struct, rename={"peer_urls": "peerURLs", "client_urls": "c
 
 
 def members_in(database: bytes | mmap.mmap) -> list[Member]:
-    """Return the members that a bbolt database of etcd lists; none if they cannot be read."""
+    """Return the members that a bbolt database of etcd lists, or an empty list if they cannot be read."""
     try:
         (page_bytes,) = struct.unpack_from("<I", database, 24)
         _transaction, root = max(struct.unpack_from("<Q24xQ", database, at + 32)[::-1] for at in (0, page_bytes))
         bucket, _end = dict(_leaves(database, root * page_bytes, page_bytes))[b"members"]
         (root,) = struct.unpack_from("<Q", database, bucket)
-        first = root * page_bytes or bucket + _HEADER_BYTES  # a small bucket holds its only page
+        first = root * page_bytes or bucket + _HEADER_BYTES  # a small bucket stores its only page inline
         values = [database[start:end] for _key, (start, end) in _leaves(database, first, page_bytes)]
         return [Member(*msgspec.structs.astuple(msgspec.json.decode(value, type=_Stored))) for value in values]
     except (struct.error, KeyError, OverflowError, ValueError):
@@ -44,7 +44,12 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
 
 
 def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterator[tuple[bytes, tuple[int, int]]]:
-    """Yield each key of a tree with the place of its value. Raises: ValueError, struct.error."""
+    """Yield each key of a tree, with the start and end offsets of the key's value.
+
+    Raises:
+        ValueError: The tree has too many elements.
+        struct.error: A page lies outside the database.
+    """
     pages, seen = [first], 0
     for page in pages:
         flags, count = struct.unpack_from("<HH", database, page + 8)

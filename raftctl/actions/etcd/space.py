@@ -1,6 +1,4 @@
-"""What keeps the database of etcd small: compaction, defragmentation, and the alarm of a full
-one.
-"""
+"""Actions that keep etcd's database small: compaction, defragmentation, and clearing the alarm of a full database."""
 
 from __future__ import annotations
 
@@ -59,7 +57,11 @@ class Threshold(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Threshold:
-        """Return the threshold `30%` or `200MiB`. Raises: CtlError: usage."""
+        """Parse a threshold such as `30%` or `200MiB`.
+
+        Raises:
+            CtlError: `usage` if the text is not a threshold.
+        """
         found = _THRESHOLD.fullmatch(text.strip())
         if found is None or (found["percent"] and float(found["number"]) > 100):
             raise usage(f"--threshold {printable(text)} is neither a percentage nor a size", "write 30% or 200MiB")
@@ -74,9 +76,7 @@ class Threshold(NamedTuple):
 
 
 def defragment(client: EtcdClient, observed: Observation, node: int | None, threshold: Threshold | None) -> list[Action]:
-    """One action for each voter that meets the threshold, the leader last. etcd does not defragment
-    learners.
-    """
+    """Return one action for each voter that meets the threshold, the leader last. etcd does not defragment learners."""
     learners = observed.membership.learners
     if node in learners:
         message = f"node {node} is a learner, which etcd does not defragment"

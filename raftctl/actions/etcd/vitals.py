@@ -29,14 +29,15 @@ from raftctl.session import Session
 
 _OWN_OPTIONS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state")
 _READ_FOR_S: Final = 1.0
-"""A cluster in trouble should not be given more work than the question is worth."""
+"""The time limit for reading values. The diagnosis must not add much load to a cluster that is in trouble."""
 
 
 def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> Vitals:
-    """Return what the members tell. What cannot be found out is left empty.
+    """Return what the members report. Values that cannot be determined are left empty.
 
     Args:
-        only_judged: leave out what is shown, and read by no rule: usage, and this machine's certificates.
+        only_judged: Skip the values that are only displayed and that no rule reads: the usage, and this
+            machine's certificates.
     """
     client = session.etcd
     nodes = [status.node_id for status in observed.of_members]
@@ -79,7 +80,10 @@ def _differing(client: EtcdClient, observed: Observation) -> int | None:
 
 
 def _own_options(session: Session) -> dict[str, str]:
-    """Return the options of this machine's static pod that say who its member is; none if it cannot be read."""
+    """Return the options that identify the member in this machine's static pod.
+
+    The result is empty if the manifest cannot be read.
+    """
     entry = session.settings.context
     with contextlib.suppress(CtlError):
         if entry is not None and entry.manifest:
@@ -97,7 +101,10 @@ def _own_certificates(session: Session) -> Iterator[CertificateInUse]:
 
 
 def _served_certificates(session: Session, client: EtcdClient, observed: Observation) -> list[CertificateInUse]:
-    """Members that do not answer are asked too: an expired certificate may be the reason."""
+    """Return the certificates that the members present.
+
+    Unreachable members are tried too, because an expired certificate may be why they do not answer.
+    """
     settings = session.settings
     files = Tls(settings.cacert, settings.cert, settings.key, direct=True)
     places = [(node.node_id, "server", node.management) for node in observed.nodes]
