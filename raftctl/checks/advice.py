@@ -1,10 +1,10 @@
 """Checks advice against the rules that would refuse it. Every fix of `doctor` and the hint of every
 refusal passes `workable`.
 
-The table of commands names the rules of each command. Rules about the node that the command names are
-left out, because the advice may say what to do to that node first. Rules that need more than a poll are
-left out too. `recovery_advice` has the advice for a lost node or quorum, and `runs` withdraws advice
-that conflicts with the steps of a run.
+The table of commands names the rules of each command. Rules about the command's own node are left out,
+because the advice may say to repair that node first. Rules that need more than a poll are left out too.
+`recovery_advice` has the advice for a lost node or quorum, and `runs` withdraws advice that conflicts with
+the steps of a run.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
         failed = _refusing(observed, command, run, is_prepared=is_prepared) if command is not None else []
         if command is None or not failed:
             steps.append(Step(text, command))
-        elif blocking := [one for one in failed if not one.overridable or one.rule == "no-lock"]:  # that may be a run
+        elif blocking := [one for one in failed if not one.overridable or one.rule == "no-lock"]:
+            # A failed `no-lock` may mean that a run is in progress.
             rest = Advice(*advice.steps[at + 1 :]).with_commands(Command.by_hand)
             return Advice(*steps, Step(text, command.by_hand()), f"{NOT_YET}: {blocking[0].measured}", rest)
         else:

@@ -1,4 +1,4 @@
-"""Judges nodes as sources of a backup, and the age of the last one. No I/O."""
+"""Judges which nodes can make a backup, and whether the last backup is too old. No I/O."""
 
 from __future__ import annotations
 
@@ -21,15 +21,14 @@ CLOCK_TOLERANCE_S: Final = 300.0
 
 
 def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) -> list[NodeStatus]:
-    """Return the nodes that can make a backup, the best first: a follower without an alarm and with
-    the least lag.
+    """Return the nodes that can make a backup, the best first. The best is a follower with no alarm and the least lag.
 
     Args:
-        stale: without a quorum the node with the latest state is the best.
-        failed: nodes that were asked in vain, and what they answered.
+        stale: The backup needs no quorum, so the node that has applied the most entries is the best.
+        failed: The nodes that have already failed, each with its error.
 
     Raises:
-        CtlError: `no_healthy_member`, with the reason for each.
+        CtlError: `no_healthy_member` if no node can make a backup. The error gives the reason for each node.
     """
     reasons = {status.node_id: why_not(observed, status) for status in observed.statuses}
     able = [status for status in observed.statuses if not reasons[status.node_id] and status.node_id not in failed]
@@ -43,7 +42,8 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
 
     def rank(status: NodeStatus) -> tuple[int, int]:
         lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0
-        is_removed = status.node_id not in observed.membership.members  # it may not know, and hears from no leader
+        # A removed node may not know that it was removed, and hears from no leader.
+        is_removed = status.node_id not in observed.membership.members
         return (3 if is_removed else 2 if status.alarms else 1 if status.leads else 0), lag
 
     return sorted(able, key=lambda status: rank(status)[::-1] if stale else rank(status))
@@ -66,12 +66,12 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
 
 
 def _writes_snapshot(status: NodeStatus) -> bool:
-    """Return whether a backup needs space on the node. The key-value store streams it, since 0.3.0."""
+    """Return whether a backup needs disk space on the node. From 0.3.0 on, the key-value store streams its backups."""
     return status.kv is None or status.version.startswith(("0.1.", "0.2."))
 
 
 def age_s(record: BackupRecord, now: dt.datetime) -> float:
-    """Return how old the backup is; 0 if its node's clock is ahead."""
+    """Return the age of the backup in seconds, or 0 if the clock of the node that made the backup is ahead."""
     return max(0.0, (now - record.time).total_seconds())
 
 
@@ -81,8 +81,9 @@ def dated_ahead(record: BackupRecord, now: dt.datetime) -> bool:
 
 
 def age_check(record: BackupRecord | None, max_age_s: float | None, now: dt.datetime, cluster_id: str) -> Check:
-    """Return the check of `raftctl health` and `raftctl backup status`. `cluster_id`: "" if it is
-    not known.
+    """Return the check of the backup's age for `raftctl health` and `raftctl backup status`.
+
+    `cluster_id` is empty if the id is not known.
     """
     if record is None:
         return Check("backup", Condition.DEGRADED, "no backup was recorded")

@@ -18,7 +18,7 @@ from raftctl.credentials.renewal import FOLDER
 
 
 class Severity(enum.StrEnum):
-    """Ordered from harmless to worst."""
+    """The severity of a problem, ordered from harmless to worst."""
 
     INFO = "info"
     WARN = "warn"
@@ -45,8 +45,8 @@ class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Clock(msgspec.Struct, frozen=True):
-    """How far the clock of a node is ahead of ours, in seconds: a range, as replies carry whole
-    seconds only.
+    """How many seconds a node's clock is ahead of this machine's. The value is a range, as replies carry
+    whole seconds only.
     """
 
     ahead_min_s: float
@@ -59,7 +59,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         before: The first of two polls that are a moment apart.
         now: The second poll. Without time for a second poll it is the same as `before`.
-        has_two_polls: Whether the polls differ. If not, rules that compare them are skipped.
+        has_two_polls: Whether the polls differ. If not, the rules that compare two polls are skipped.
         token_mode: The permissions of the token file, or None if there is no such file.
         ending_certificates: The certificates of raftctl that are due for renewal: name, file and expiry.
         authorities: The CAs that raftctl trusts, if the context names them.
@@ -87,27 +87,25 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     known_cluster: str = ""
     """The id of the cluster that the context has reached."""
     lost_cluster: str = ""
-    """The id of the context's earlier cluster, if the present one began empty in its place."""
+    """The id of the context's earlier cluster, if the present cluster started empty in its place."""
     living_cluster: Finding | None = None
     """Why `init` would refuse the empty nodes: a running cluster has them as members."""
     unfinished_runs: Mapping[str, Advice] = {}
     half_restored: str | None = None
-    """The latest of these runs, if it is a restore of etcd that has begun to replace the data of members."""
+    """The latest of `unfinished_runs`, if that run is a restore of etcd that has begun to replace the members' data."""
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None
     """The run that, according to the cluster, is in progress or was interrupted."""
     lock_left_s: float | None = None
-    """The time until the lock of that run expires unless it is renewed; None if the lock cannot be
-    read.
-    """
+    """The time until the lock of `run` expires unless it is renewed, or None if the lock cannot be read."""
     backup_problem: str = ""
-    """What is wrong with the last recorded backup; empty: nothing."""
+    """What is wrong with the last recorded backup. The text is empty if nothing is wrong."""
     settings: Mapping[int, NodeSettings | None] = {}
     """The settings of each node that answers; None if its version does not report them."""
     has_tokens_file: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
-    """The clients in that tokens file."""
+    """The clients in the tokens file of `certificate_folder`."""
     latest_certificates: Mapping[int, tuple[str, Path]] = {}
     """For each node's certificate in `certificate_folder`: the start of its validity (RFC 3339), and
     its key file.

@@ -1,6 +1,7 @@
 """The problems of a cluster, and the command that fixes each: a list of rules.
 
-No I/O: the input is gathered before. `health` gives a one-word answer; this says what to do.
+The module does no I/O, because the caller gathers the input. `health` gives a one-word answer, whereas
+`doctor` says what to do.
 Source: docs/observing.md.
 """
 
@@ -26,7 +27,7 @@ def title_of(rule: str) -> str:
 
 
 class Report(msgspec.Struct, frozen=True):
-    """`rules`: the names of all rules that were checked."""
+    """The result of a diagnosis. `rules` has the names of all rules that were checked."""
 
     rules: Sequence[str]
     found: Sequence[Diagnosis]
@@ -60,7 +61,10 @@ def examine(facts: DoctorInput) -> Report:
 
 
 def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
-    """Return the only advice for members with mixed data. Started by hand, they form whichever cluster has a majority."""
+    """Return the only advice for a cluster in which a restore has replaced the data of only some members.
+
+    If the members are started by hand, they form either the old or the new cluster, whichever has a majority.
+    """
     evidence = f"run {run} has restored only some members, so do not start any member by hand"
     return Diagnosis(
         rule="unfinished-runs", severity=Severity.BAD, evidence=evidence, fix=facts.unfinished_runs[run], about=run
@@ -68,15 +72,20 @@ def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
 
 
 def _is_given_up(facts: DoctorInput) -> bool:
-    """Return whether only nodes of a superseded cluster answer. Advice on the other nodes would
-    harm the cluster that replaced it.
+    """Return whether only nodes of a superseded cluster answer.
+
+    Advice about the remaining nodes would then harm the cluster that has replaced the superseded cluster.
     """
     statuses = facts.now.statuses
     return bool(statuses) and all(status.is_superseded for status in statuses)
 
 
 def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
-    """12 not authorised, 4 no node answers, 11 no quorum, 10 problems, 0 none (or only remarks)."""
+    """Return the exit code of `doctor`.
+
+    The code is 12 if the caller is not authorised, 4 if no node answers, 11 without a quorum, and 10 for
+    other problems. The code is 0 if there are no findings, or only remarks.
+    """
     if not facts.now.statuses:
         refused = any(
             node.error is not None and node.error.code in {"unauthorized", "forbidden"} for node in facts.now.nodes

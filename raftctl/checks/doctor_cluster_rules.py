@@ -120,7 +120,7 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _up(observed: Observation) -> str:
-    """Return how many voters are up, and why some that answer do not count."""
+    """Return how many voters are up, and why some voters that answer do not count."""
     quorum = observed.quorum
     parts = [f"node {node} {why}" for node, why in observed.absences.items() if why not in {Absence.SILENT, Absence.DOWN}]
     why = f" ({listed(parts)})" if parts else ""
@@ -137,7 +137,7 @@ def _bring_back(observed: Observation) -> str:
 
 
 def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Two voters are reported by the rule `tolerance` instead."""
+    """Report an even number of voters. A cluster of two voters is reported by the rule `tolerance` instead."""
     count = len(facts.now.membership.voters)
     if count > 2 and count % 2 == 0 and len(facts.now.membership.configs) == 1:
         evidence = f"{count} voters tolerate no more failures than {count - 1}, and every write waits for one more node"
@@ -149,8 +149,8 @@ def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report a change only if both polls show it, since a change in progress is not stuck. A node that
-    is catching up learns of a finished change late, which is not a fault.
+    """Report a membership change that is stuck, which means that both polls show it. A node that is catching
+    up learns of a finished change late, which is not a fault.
     """
     polls = (facts.before.membership, facts.now.membership)
     if (
@@ -171,7 +171,10 @@ def _one_cluster(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost."""
+    """Report a cluster that has lost its data.
+
+    Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost.
+    """
     if facts.lost_cluster and facts.context is not None:
         evidence = (
             f"this cluster started empty in place of cluster {facts.lost_cluster[:8]}, and has none of that cluster's data"
@@ -208,7 +211,9 @@ def _term_churn(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A context that lacks members may find no node when some are down. A context with a former member
+    """Report endpoints that do not match the members.
+
+    A context that lacks members may find no node when some nodes are down. A context with a former member
     polls that address in vain.
     """
     if not facts.now.membership.nodes:
@@ -219,7 +224,7 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
         status.node_id for node in facts.now.nodes if (status := node.status) and host_and_port(node.management) in named
     }
     missing = [node for place, node in members.items() if place not in named and node not in reached]
-    missing = [] if facts.now.is_etcd else missing  # the context remembers its members
+    missing = [] if facts.now.is_etcd else missing  # on etcd, the context remembers its members
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
     if facts.context is None or facts.are_endpoints_typed:
         if retired:
@@ -263,9 +268,7 @@ def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Compare each clock with that of this machine. If all differ by the same amount, this machine's
-    clock is wrong.
-    """
+    """Compare each node's clock with this machine's. If all differ by the same amount, this machine's clock is wrong."""
     off = {
         node: skew
         for node, clock in facts.clocks.items()

@@ -37,7 +37,7 @@ from raftctl.errors import IS_IT_THERE
 from raftctl.text import human_bytes, human_ms
 
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
-"""Twenty times the default of the engine. A restart applies them all again."""
+"""The limit is twenty times the engine's default. A restart applies all entries since the snapshot again."""
 LOG_ENTRIES_MAX: Final = 1_000_000
 _WAIT: Final = Command("health", wait=True)
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
@@ -66,7 +66,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         fix = _FOR_ERROR.get(node.error.code, "")
         if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
-            fix = node.error.hint  # it answers, but not over TLS
+            fix = node.error.hint  # the error has a specific hint, for example if the node answers, but not over TLS
         yield Diagnosis(
             severity=Severity.BAD,
             node=node.node_id,
@@ -80,7 +80,7 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
     has `-c`, because `-e` alone would drop the context's certificates and token.
     """
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
-    port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without one means 80 or 443
+    port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without a port means 80 or 443
     new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
     search = (
         Advice("if it has moved", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})) if others else ""
@@ -123,7 +123,8 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
             if must_retire(facts.now, status):
                 evidence = f"its data directory is from an earlier incarnation ({status.incarnation[:8]}, expected {incarnations[-1][:8]})"
                 fix = for_older_copy(facts.now, status.node_id)
-            if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
+            # No leader would find the node at its new address.
+            if (known := facts.now.moved_from(status.node_id)) is not None:
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
@@ -133,12 +134,12 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report nodes that answer raftctl but not the leader. Both polls must show this, because every
-    node looks like that just after it starts.
+    """Report nodes that answer raftctl but not the leader. Both polls must show the problem, because the
+    leader needs a moment to reach a node that has just started.
 
-    Without a leader only an address mismatch can be detected. The same holds for the leader itself: it
-    replicates from any address, but its followers need the right address for their reads. An outdated
-    management URL does not stop replication, but clients are sent to it.
+    Without a leader only an address mismatch can be detected. For the leader itself, too, only a mismatch can
+    be detected: the leader replicates from any address, but its followers need the right address for their
+    reads. An outdated management URL does not stop replication, but clients are redirected to that URL.
     """
     observed = facts.now
     leader = observed.leader
@@ -176,7 +177,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
-    """Return what to do about a certificate because of which a node is not reached."""
+    """Return what to do if a node cannot be reached because of a certificate."""
     certificate = known_certificates(facts).get(node)
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
         return renewing_of_node(facts, node, certificate)
@@ -271,8 +272,9 @@ def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _whose_permission(facts: DoctorInput, node: int) -> Hint:
-    """Return how to end the permission, which an unfinished run, a rejoin on another machine or an
-    operator may have granted.
+    """Return how to end a node's permission to rejoin with less data.
+
+    An unfinished run, a rejoin on another machine or an operator may have granted the permission.
     """
     for run, advice in facts.unfinished_runs.items():
         if f"-rejoin-node-{node}-" in run:
@@ -283,7 +285,7 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     revoke = Command("allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
-    target = facts.now.replication(node)  # for a node that is down, a person may be about to use it
+    target = facts.now.replication(node)  # if the node is down, a person may be about to use the permission
     is_forgotten = facts.run is None and (
         facts.now.is_up(node) or (target is not None and target.revert_armed_ms_left is None)
     )
@@ -312,7 +314,10 @@ def _campaigning(facts: DoctorInput) -> list[int]:
 
 
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A snapshot needs space in addition to the one it replaces, unless it is a checkpoint."""
+    """Report nodes that are short of disk space.
+
+    A new snapshot needs space in addition to the snapshot that it replaces, unless it is a checkpoint.
+    """
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
@@ -325,7 +330,7 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Data that a run may still need, or that must stay, is not reported."""
+    """Report retired data, except data that a run may still need or that must be kept."""
     if facts.unfinished_runs or facts.now.absences or any(status.run for status in facts.now.statuses):
         return
     for node, found in facts.retired.items():
@@ -345,8 +350,10 @@ def _free_space_hint(status: NodeStatus) -> Hint:
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Skips alarms that other rules already report: `life`, `strangers`, `one-cluster`,
-    `one-node-per-id` and those about TLS.
+    """Report the alarms of the nodes.
+
+    Alarms are skipped if another rule reports them: `life`, `strangers`, `one-cluster`, `one-node-per-id` or
+    a rule about TLS.
     """
     for status in facts.now.statuses:
         for alarm in status.alarms:
@@ -367,7 +374,10 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
-    """Return the node's own hint, unless raftctl knows the fix. No command that a node has written is automatic."""
+    """Return the fix for an alarm: raftctl's own fix if there is one, otherwise the node's hint.
+
+    A command from a node's hint is automatic only if it equals the rebuild that raftctl itself would advise.
+    """
     status = facts.now.status(node)
     if (
         alarm.code in {"older_copy", "node_reverted"}

@@ -31,7 +31,7 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     lacking: dict[tuple[str, ...], list[int]] = {}
     for node, own in known.items():
         if others and own.clients and facts.has_tokens_file.get(node):
-            continue  # it has the admin's file, so a client that it lacks was revoked
+            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
         names = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
         if names and own.clients:
             lacking.setdefault(names, []).append(node)
@@ -54,8 +54,10 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Versions before 0.4.0 admitted a certificate by its owner's name, so a new certificate undid
-    a revocation.
+    """Report tokens files that admit certificates by their owner's name.
+
+    Versions before 0.4.0 wrote such lines. With such a line, a new certificate of the owner undoes a
+    revocation.
     """
     for one in admitted_by_name(facts.now, facts.settings.values()):
         name = str(one.certificate).partition(".")[0].removeprefix("client-")

@@ -73,9 +73,7 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
-    """Report the nodes that still depend on an expiring CA of `raftctl cert`, although it has a
-    successor.
-    """
+    """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor."""
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if all(map(_is_due, _own_authorities(tls)))]
     for node in lacking:
@@ -134,7 +132,7 @@ def _renewed(facts: DoctorInput, node: int) -> Advice:
 
 
 def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The steps from plaintext to TLS."""
+    """Report the next steps from plaintext to TLS."""
     secure = _with_tls(facts)
     if not secure:
         return
@@ -170,7 +168,7 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The last step from plaintext to TLS."""
+    """Report the last step from plaintext to TLS: a node requires TLS, but the membership still has its `http` URL."""
     secure = {status.node_id: status for status, tls in _with_tls(facts) if tls.mode == "require"}
     for node, url in _reported_urls(facts.now).items():
         if node in secure and url.lower().startswith("http:"):
@@ -215,9 +213,7 @@ def _remark(node: int | None, evidence: str, fix: Hint) -> Diagnosis:
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:
-    """Return the URLs of the members as the nodes report them, which may differ from those that raftctl
-    uses.
-    """
+    """Return the URLs of the members as the nodes report them, which may differ from the URLs that raftctl uses."""
     report = observed.report(observed.view.node_id) if observed.view is not None else None
     raw: Any = report.raw if report is not None else None
     return {int(node): address["management"] for node, address in raw["membership"]["nodes"].items()} if raw else {}

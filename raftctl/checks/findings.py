@@ -1,8 +1,7 @@
 """The result of a rule that was checked before an action: its id, what was measured, and what is
 required.
 
-A refusal prints the numbers. Rules are overridden by name; there is no option that overrides all of
-them.
+A refusal prints the numbers. Rules are overridden by name; no option overrides all rules.
 Source: docs/rules.md.
 """
 
@@ -82,7 +81,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
     """Return the findings with the named rules overridden.
 
     Raises:
-        CtlError: `usage`, the action has no such rule, or the rule cannot be overridden.
+        CtlError: `usage` if the action has no such rule, or if the rule cannot be overridden.
     """
     known = {item.rule: item for item in findings}
     for rule in overrides:

@@ -1,6 +1,6 @@
-"""The health of a cluster: several checks, each with what was measured. The worst one decides.
+"""The health of a cluster: several checks, each with what was measured. The worst check decides.
 
-The result includes the failure tolerance. No I/O: an observation goes in.
+The result includes the failure tolerance. The module does no I/O: its input is an observation.
 Source: docs/observing.md.
 """
 
@@ -21,7 +21,7 @@ from raftctl.text import by_count, counted, human_ms, listed, node_list
 
 
 class Condition(enum.StrEnum):
-    """Ordered from healthy to worst."""
+    """The condition of a cluster, ordered from healthy to worst."""
 
     OK = "ok"
     DEGRADED = "degraded"
@@ -80,7 +80,7 @@ def _check(name: str, ok: bool, measured: str, otherwise: Condition = Condition.
 
 
 def _leader(observed: Observation) -> Check:
-    """Nodes that were not polled in time may lead."""
+    """Check that there is a leader. A node that was not polled in time may be the leader."""
     leader = observed.leader
     if leader is None and observed.quorum.unknown:
         return _check("leader", False, f"no polled node leads (latest term {observed.term})")
@@ -161,7 +161,9 @@ def _absence(node: NodeReport) -> str:
 
 
 def _replication(observed: Observation) -> Check:
-    """The lag of an unreachable node is unknown: it may have lost everything."""
+    """Check the replication to each node. The lag of an unreachable node is unknown, as the node may have
+    lost everything.
+    """
     leader = observed.leader
     if leader is None:
         is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum

@@ -9,14 +9,16 @@ from typing import Final
 from raftctl.text import counted
 
 CONTACT_MS_MIN: Final = 1000.0
-"""A node that was in contact within this time counts as healthy. It is three election timeouts of the
+"""A node that was in contact within this time counts as healthy. The time is three election timeouts of the
 default engine, which covers a busy machine.
 """
 SPACE_RESERVE_BYTES: Final = 64 * 1024 * 1024
 """Space needed in addition to the data: one log segment and the temporary file of a snapshot."""
 CLOCK_SKEW_S_MAX: Final = 2.0
-"""Raft does not depend on clocks. Certificates, the expiry of a runbook's lock and the comparison
-of logs do.
+"""The largest tolerated difference between clocks.
+
+Raft does not depend on clocks. But certificates, the expiry of a runbook's lock and the comparison of logs
+depend on them.
 """
 
 

@@ -23,7 +23,10 @@ _ROW_BYTES: Final = 10
 
 
 def one_leader(observed: Observation) -> Finding:
-    """Nodes that are stopped, failed, blank or excluded from the quorum have no say."""
+    """Check that the voters agree on the leader and the term.
+
+    Nodes that are stopped, failed, blank or excluded from the quorum are ignored.
+    """
     voters = observed.membership.voters
     asked = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
     asked = [status for status in asked if not status.takes_no_part]
@@ -38,8 +41,8 @@ def one_leader(observed: Observation) -> Finding:
 def config_settled(observed: Observation, target: int | None) -> Finding:
     """Check that there is one committed voter set, and that every running member knows it.
 
-    `target` need not know it. Nor does a node that the leader cannot reach, because the next change may
-    be what brings that node back.
+    `target` need not know the voter set. A node that the leader cannot reach need not know it either, because
+    the next change may be what brings that node back.
     """
     membership = observed.membership
     unreached = {node for node, why in observed.absences.items() if why is Absence.UNREACHED}
@@ -94,7 +97,10 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
 
 
 def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
-    """`may_be_blank`: other nodes may wait with an empty directory; they count as down."""
+    """Check that no member other than `target` is recovering or blank.
+
+    With `may_be_blank`, other members may wait with an empty data directory. Such members count as down.
+    """
     lost = {status.node_id for status in observed.statuses if may_be_blank and observed.is_new_incarnation(status)}
     found: list[str] = []
     members = {*observed.membership.members}
@@ -145,14 +151,16 @@ def enough_space(observed: Observation, target: int) -> Finding:
     if leader is not None:
         counts = leader.kv or KeyValueCounts()
         rows_bytes = counts.bytes + _ROW_BYTES * counts.keys
-        is_estimate = leader.version.startswith(("0.1.", "0.2.", "0.3."))  # these do not report the size of the file
+        # These versions do not report the size of the database file.
+        is_estimate = leader.version.startswith(("0.1.", "0.2.", "0.3."))
         has_point = leader.snapshot_is_point or leader.version.startswith("0.3.")
         is_converted = all(alarm.code != "state_unchecked" for alarm in leader.alarms)
         is_same_release = status is not None and status.version == leader.version
         sends_file = has_point and (counts.file_bytes or is_estimate) and is_converted and is_same_release
         snapshot_bytes = 0 if sends_file else rows_bytes
         needed += (rows_bytes if is_estimate else counts.file_bytes) + snapshot_bytes
-        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if has_point else 0)  # it has to take a full snapshot first
+        # A leader that has only a checkpoint may have to take a full snapshot first.
+        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if has_point else 0)
         if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
             measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
             hint = Advice(f"free space on node {leader.node_id}, or let another node lead", Command("transfer-leader"))
@@ -192,7 +200,7 @@ def permission_expiry(target: Replication) -> str:
 
 
 def quorum_without_target(observed: Observation, target: int) -> Finding:
-    """The old incarnation never answers again, so the other voters decide the change."""
+    """Check that the other voters form a quorum. The target's old incarnation never answers again, so it cannot help."""
     count = len(observed.membership.voters)
     quorum = majority(count)
     up = observed.up_without(target)
@@ -204,7 +212,7 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
 
 
 def tolerance_left(observed: Observation, target: int) -> int:
-    """Return how many more voters may fail while the target is away; negative: writes stop."""
+    """Return how many more voters may fail while the target is away. A negative number means that writes stop."""
     return len(observed.up_without(target)) - majority(len(observed.membership.voters))
 
 

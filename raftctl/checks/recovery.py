@@ -2,10 +2,10 @@
 be lost.
 
 The input is one report of `raft-engine inspect -o json` for each node whose data directory is left. The
-chosen log is the one whose last readable entry has the highest term and, within that term, the highest
-index. By the election rule every later leader held everything that was committed before, and within a
-term the longer log contains the shorter one. The length of a log alone, or how much of it was applied,
-would not be a safe criterion.
+chosen log is the one whose last readable entry has the highest term and, within that term, the highest index.
+By the election rule every later leader held everything that was committed before, and within a term the
+longer log contains the shorter log. The length of a log alone, or the number of applied entries, would not be
+a safe criterion.
 Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 """
 
@@ -102,7 +102,7 @@ class _Problem(msgspec.Struct, frozen=True):
 
 
 class Contact(msgspec.Struct, frozen=True):
-    """At this time the log held everything that its leader had."""
+    """A moment at which a node's log held every entry that the node's leader had."""
 
     at: str
     leader: int
@@ -111,7 +111,11 @@ class Contact(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """One data directory. `skips_damaged` is not reported: the operator accepts a database without its damaged keys."""
+    """The report about one data directory.
+
+    `skips_damaged` does not come from the report. It says that the operator accepts a database without its
+    damaged keys.
+    """
 
     path: str
     running_process: int | None
@@ -145,7 +149,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_state(self) -> bool:
-        """Whether the effect of its purged entries can be read."""
+        """Whether the directory has a readable state with the effect of the purged entries."""
         return bool(self._states)
 
     def skipping_damaged(self, *, skips: bool = True) -> Report:
@@ -153,13 +157,13 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def leaves_keys_out(self) -> bool:
-        """Whether only the intact keys of a damaged database lead to `last`."""
+        """Whether the node reaches `last` only by skipping the damaged keys of its database."""
         whole = self.skipping_damaged(skips=False)
         return self.has_state and not (whole.has_state and whole.last == self.last)
 
     @property
     def has_whole_log(self) -> bool:
-        """Whether its log ends with the last entry that it acknowledged."""
+        """Whether the log ends with the last entry that the node acknowledged."""
         losses = [problem for problem in self.problems if problem.kind in {"lost_vote", "lost_entries"}]
         is_whole = all(problem.part == "state_machine" for problem in losses) and (self.log is None or self.log.is_complete)
         is_recovering = self.hard_state is None or self.hard_state.recovery is not None
@@ -167,12 +171,12 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def keeps_promises(self) -> bool:
-        """Whether it holds everything that it acknowledged."""
+        """Whether the directory holds everything that the node acknowledged."""
         return self.has_whole_log and all(problem.kind != "lost_entries" for problem in self.problems)
 
     @property
     def last(self) -> LogId:
-        """The last entry of its log, or of an intact state that is beyond the log."""
+        """The last entry of the log, or of an intact state that is ahead of the log."""
         return max([(self.log.last if self.log is not None else None) or BEFORE_LOG, *self._states])
 
     @property
@@ -187,8 +191,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         """Every configuration that the directory records, including those in headers of damaged
         snapshots. The initial membership has no log id.
 
-        A snapshot's configuration ranks as the snapshot's last entry, at which it was in force. So it
-        also supersedes a change that a deposed leader appended and never committed.
+        A snapshot's configuration is ordered by the snapshot's last entry, at which the configuration was in
+        force. So that configuration also supersedes a change that a deposed leader appended and never
+        committed.
         """
         covered = [msgspec.structs.replace(one.membership, log_id=one.last_log_id) for one in self.snapshots or ()]
         return [self.identity.membership, *covered, *(self.log.memberships if self.log is not None else ())]
@@ -209,7 +214,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     level_until: str | None
     loses_nothing: bool
     forks: Mapping[int, int]
-    """Per survivor, from which index on its log differs from the chosen one."""
+    """For each survivor, the first index at which its log differs from the chosen log."""
 
     @property
     def sound(self) -> dict[int, str]:
@@ -230,7 +235,7 @@ def read_report(data: bytes, name: str) -> Report:
     """Return a report of `raft-engine inspect -o json`.
 
     Raises:
-        CtlError: `usage`, the data is not a report, or the identity of the node is lost.
+        CtlError: `usage` if the data is not a report, or if the identity of the node is lost.
     """
     try:
         return msgspec.json.decode(data, type=Report)
@@ -244,7 +249,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     """Return what to do with these survivors.
 
     Raises:
-        CtlError: `usage`, the reports do not belong together, or one is missing.
+        CtlError: `usage` if the reports do not belong together, or if a report is missing.
     """
     _check_together(reports, lost)
     configuration = _newest_configuration(reports)
@@ -309,22 +314,21 @@ def _newest_configuration(reports: Sequence[Report]) -> Configuration:
 
 
 def _left(config: Mapping[int, str], present: Mapping[int, str]) -> int:
-    """Return how many of these voters are left, in the incarnation that votes."""
+    """Return how many of these voters have survived with the incarnation that the configuration names."""
     return sum(present.get(node) == incarnation for node, incarnation in config.items())
 
 
 def _holds_one_of_each_quorum(config: Mapping[int, str], present: Mapping[int, str]) -> bool:
-    """Whether every quorum of these voters had one of the survivors: then what was acknowledged is
-    in one of their logs.
+    """Return whether every quorum of these voters includes a survivor.
+
+    If so, every acknowledged entry is in the log of some survivor.
     """
     quorum = majority(len(config))
     return _left(config, present) >= len(config) - quorum + 1
 
 
 def _fork(report: Report, chosen: Report) -> int | None:
-    """Return the first index at which a survivor has another entry than the chosen one has, None if
-    there is none.
-    """
+    """Return the first index at which a survivor's log differs from the chosen log, or None if the logs agree."""
     if report.log is None or chosen.log is None:
         return None
     theirs, ours = report.log, chosen.log
@@ -349,7 +353,7 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     """Return the checks that must pass before a cluster is given up.
 
     Args:
-        signs: What runs at the addresses of its members and of the context.
+        signs: What runs at the addresses of the cluster's members and at the context's endpoints.
     """
     configuration, sound = choice.configuration, choice.sound
     left = [
@@ -400,7 +404,7 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
 
 
 def _state_rules(choice: Choice) -> list[Finding]:
-    """Return the rules that damaged data breaks."""
+    """Return the rules that fail because the survivors' data is damaged."""
     chosen = choice.chosen
     salvaged = [report.skipping_damaged() for report in choice.survivors]
     helps = any(one.has_state and (one.last > chosen.last or not chosen.has_state) for one in salvaged)

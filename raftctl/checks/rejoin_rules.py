@@ -42,7 +42,7 @@ def rejoin_rules(observed: Observation, target: int, lock_holder: LockHolder | N
     """Return the rules of a rejoin that keeps the vote, in the order of the table.
 
     Args:
-        lock_holder: the run that holds the cluster's lock, None: none.
+        lock_holder: The run that holds the cluster's lock, if any.
     """
     return [
         _identity(observed, target),
@@ -99,7 +99,10 @@ def _not_leader(observed: Observation, target: int) -> Finding:
 
 
 def _holders_without_target(observed: Observation, target: int) -> Finding:
-    """n - q + 1 holders other than the target: every later quorum then includes one."""
+    """Check that n - q + 1 voters other than the target are up to hold the barrier.
+
+    n is the number of voters, and q is the size of a quorum. Every later quorum then includes a holder.
+    """
     voters = observed.membership.voters
     count = len(voters)
     quorum = majority(count)
@@ -122,12 +125,12 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
 
 
 def wipe_rules(observed: Observation, target: int) -> list[Finding]:
-    """Return the rules before a stopped node loses its data: enough other voters have theirs."""
+    """Return the rules for wiping a stopped node: enough other voters must have their data."""
     return [_holders_without_target(observed, target), no_other_recovering(observed, target)]
 
 
 def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -> Finding:
-    """Stopping the target now does not stop writes.
+    """Check that writes continue if the target is stopped now.
 
     Args:
         planned: The confirmed plan says that writes stop while the target is away.
@@ -138,14 +141,15 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     up = {*observed.up_without(target)}
     is_spare = all(len(up & {*voters}) >= majority(len(voters)) for voters in observed.membership.configs)
     count = len(observed.membership.voters)
-    is_planned = planned and (count < 3 or count % 2 == 0)  # no plan stops writes otherwise: the voters have changed
+    # A plan stops writes only with such voter counts; with any other count, the voters have changed.
+    is_planned = planned and (count < 3 or count % 2 == 0)
     holds = is_spare or is_planned or not _may_count(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
 
 
 def _may_count(observed: Observation, node: int) -> bool:
-    """Whether a quorum may rest on this node. If raftctl cannot reach it, the others tell."""
+    """Return whether a quorum may depend on this node. If raftctl cannot reach the node, the other nodes' reports decide."""
     if node not in observed.membership.voters:
         return False
     if observed.status(node) is not None:
@@ -157,7 +161,7 @@ def _may_count(observed: Observation, node: int) -> bool:
 
 
 def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Finding:
-    """Writes go on after a change to these voters: a majority of them is up."""
+    """Check that a majority of these voters is up, so that writes continue after a change to these voters."""
     up = [node for node in sorted(voters) if observed.is_up(node)]
     measured = f"of the voters {listed(sorted(voters))}, {node_list(up, 'is', 'are') if up else 'none is'} up"
     return finding("quorum-stays", len(up) >= majority(len(voters)), measured, "a majority of the new voters is up")
@@ -169,8 +173,9 @@ def blank_rules(
     """Return the rules of a rejoin with an empty data directory.
 
     Args:
-        starts: the runbook starts the node, so it need not answer yet.
-        retires: the runbook sets an older copy of the directory aside, so it need not be empty yet.
+        starts: The runbook starts the node, so the node need not answer yet.
+        retires: The runbook sets an older copy of the directory aside, so the directory need not be empty
+            yet.
     """
     return [
         _blank_target(observed, target, starts=starts, retires=retires),
@@ -186,7 +191,7 @@ def blank_rules(
 
 
 def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool) -> Finding:
-    """The data directory of the node is new and empty, or is an older copy that the run sets aside."""
+    """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
     is_voter = target in observed.membership.voters
     incarnations = observed.membership.incarnations.get(target, ())

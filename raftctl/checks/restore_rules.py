@@ -27,8 +27,8 @@ def member_rules(
     """Return the rules about the named nodes.
 
     Args:
-        statuses: What answers at the address of each.
-        cluster_id: Of the cluster that begins with the backup. Its nodes may have data.
+        statuses: The status at the address of each member.
+        cluster_id: The id of the cluster that starts from the backup. Nodes of that cluster may have data.
         file: The backup.
     """
     wrong = [
@@ -97,8 +97,8 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
 
     Args:
         signs: What runs at the other addresses of the clusters that the members may belong to.
-        cluster_id: Of the new cluster; empty if it has none yet.
-        context: The one whose credentials reached those nodes.
+        cluster_id: The id of the new cluster; empty if there is no id yet.
+        context: The context whose credentials reached the nodes in `signs`.
     """
     rule, required = _NO_MEMBER
     others = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
@@ -122,6 +122,6 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
 
 
 def shares_address(one: Address, other: Address) -> bool:
-    """Return whether the two have the same raft address, or the same management address."""
+    """Return whether two nodes have the same raft address, or the same management address."""
     place = host_and_port(one.management)
     return (bool(one.raft) and one.raft == other.raft) or (place is not None and place == host_and_port(other.management))

@@ -26,14 +26,18 @@ _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn",
 _FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
-"""One skew is added to every lock; the other is that between its writer and its reader."""
+"""The longest time that a lock can have left.
+
+One clock skew is added to every lock. The second skew is the difference between the lock's writer and its
+reader.
+"""
 
 
 def command_of(recorded: str) -> Command | str:
     """Decode the command that the cluster's lock names for finishing its run.
 
-    The lock holds a command line for a shell. It is returned as text if it is none of ours, or if an
-    earlier version has written words after it.
+    The lock holds a command line for a shell. The line is returned as text if it is not a raftctl command, or
+    if an earlier version has appended words to the command.
     """
     text = printable(recorded)
     try:
@@ -58,8 +62,9 @@ def command_of(recorded: str) -> Command | str:
 
 
 def finishes_alone(command: Command) -> bool:
-    """Whether `doctor --fix` may finish a run of this command. It changes no members, restores
-    nothing, runs no file, and asks no person.
+    """Return whether `doctor --fix` may finish a run of this command.
+
+    Such a command changes no members, restores nothing, runs no runbook file, and asks no person.
     """
     is_plain = {*command.options} <= {"blank", "only", "driver"} | {
         name for name, value in command.options.items() if not value
@@ -68,7 +73,7 @@ def finishes_alone(command: Command) -> bool:
 
 
 def run_line(run: RunSummary, observed: Observation) -> str:
-    """Return the run in one line, with the nodes that it has taken away."""
+    """Return one line that describes the run, and each of the run's nodes that is not up."""
     away = [f"node {node} {why}" for node in run.nodes if (why := _absence(observed, node)) is not None]
     return "; ".join([run.text, *away])
 
@@ -81,12 +86,12 @@ def _absence(observed: Observation, node: int) -> Absence | None:
 
 
 def is_planned(run: RunSummary | None, status: NodeStatus, alarm: Alarm) -> bool:
-    """Whether an alarm is part of a step that is being done."""
+    """Return whether an alarm is the expected effect of a step in progress."""
     return run is not None and run.running and alarm.code in STEP_ALARMS and (alarm.node or status.node_id) in run.nodes
 
 
 def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
-    """Return the findings with one about the run, in place of those that its steps cause."""
+    """Return the findings, with one finding about the run in place of the findings that the run's steps cause."""
     run = facts.run
     if run is None:
         return list(found)
@@ -103,7 +108,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         evidence = f"{line}; the process that ran it has exited" if run.running else line
         fix = commands or Advice(_to_take_over(run))
         if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
-            fix = fix.under("once there is a quorum")  # without one, only a run that alone took it away is taken over
+            # Without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
+            fix = fix.under("once there is a quorum")
             return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node empty on a new machine"
@@ -139,11 +145,12 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     if one.rule in {"links", "life"} and (not run.running or run.id in facts.unfinished_runs):
-        return False  # no step leaves that behind, and the run may be unable to go on until it is fixed
+        return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
     if one.rule in _OF_THE_CLUSTER:
         return facts.now.absences.keys() <= {*run.nodes}
     if any(node.node_id == one.node and node.error and node.error.code == "not_started" for node in facts.now.nodes):
-        return one.rule == "answers"  # a member of etcd that the run has added has no name yet, so it has another number
+        # An etcd member that the run has just added has no name yet, so it has a different node number.
+        return one.rule == "answers"
     status = facts.now.status(one.node or 0)
     if one.node not in run.nodes or (status is not None and status.fatal is not None):
         return False

@@ -23,7 +23,8 @@ def check_member(observed: Observation, node: int) -> None:
     """Check that a node is a member.
 
     Raises:
-        CtlError: `node_not_found`, the cluster has no such member. A wrong id is an error, not a failed check.
+        CtlError: `node_not_found` if the cluster has no such member. A wrong id is an error, not a failed
+            check.
     """
     members = observed.membership.members
     if members and node not in members:
@@ -40,8 +41,8 @@ def has_leader(observed: Observation) -> Finding:
 
 
 def best_successor(observed: Observation, voters: Iterable[int]) -> int:
-    """Return the voter that should lead next. It is preferably caught up, intact and not drained, and
-    has the least lag.
+    """Return the voter that should lead next: preferably one that is caught up, intact and not drained, with
+    the least lag.
     """
 
     def order(node: int) -> tuple[object, ...]:
@@ -52,8 +53,9 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
 
 
 def transfer_rules(observed: Observation, to: int) -> list[Finding]:
-    """Whether leadership can be transferred to node `to`. The leader checks again; these rules
-    explain a refusal in advance.
+    """Return the rules for a transfer of leadership to node `to`.
+
+    The leader checks again. These rules only explain a refusal in advance.
     """
     leader = observed.leader
     findings = [has_leader(observed)]
@@ -78,8 +80,10 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
 
 
 def _target_reachable(observed: Observation, to: int) -> Finding:
-    """The lag of an unreachable node means nothing. Only a node that raftctl alone cannot reach may
-    be overridden.
+    """Check that the target is reachable. The lag of an unreachable node means nothing.
+
+    The rule can be overridden only if raftctl cannot reach the node and the leader does not report it as
+    unreachable.
     """
     replication = observed.replication(to)
     cut_off = replication is not None and replication.state == Flow.UNREACHABLE
@@ -115,7 +119,7 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
 
 
 def elect_rules(observed: Observation, node: int) -> list[Finding]:
-    """Whether this node may campaign."""
+    """Return the rules that say whether this node may campaign."""
     voters = observed.membership.voters
     status = observed.status(node)
     findings = [finding("target-voter", node in voters, are("voter", voters), f"node {node} is a voter")]
@@ -126,7 +130,7 @@ def elect_rules(observed: Observation, node: int) -> list[Finding]:
 
 
 def how_to_elect(leader: int, node: int) -> Advice:
-    """Return how another node becomes the leader while there is one."""
+    """Return how to make `node` the leader while another node leads."""
     return Advice(
         f"node {leader} is the leader",
         "to replace it",
@@ -156,7 +160,7 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
 
 
 def quorum_warning(observed: Observation) -> list[Finding]:
-    """Warn of a leader without a quorum; one whose timers are off does not step down."""
+    """Warn about a leader without a quorum. A leader whose timers are off does not step down."""
     quorum = observed.quorum
     if observed.leader is None or quorum.reachable >= quorum.needed:
         return []
@@ -165,7 +169,7 @@ def quorum_warning(observed: Observation) -> list[Finding]:
 
 
 def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False) -> list[Finding]:
-    """Whether a snapshot covers the entries to delete."""
+    """Return the rules that check whether a snapshot covers the entries to delete."""
     end = index_of(status.snapshot)
     purged = index_of(status.purged)
     if upto <= purged:
@@ -190,7 +194,7 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
 
 
 def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding]:
-    """Whether there is a leader to grant the permission, and a member to receive it."""
+    """Return the rules that there is a leader to grant the permission, and a member to receive the permission."""
     findings = [has_leader(observed)]
     members = observed.membership.members
     findings.append(finding("target-member", to in members, are("member", members), f"node {to} is a member"))

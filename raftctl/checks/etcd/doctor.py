@@ -25,15 +25,15 @@ from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, n
 
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
-"""Below this, the space is not worth the pause."""
+"""Below this size, the reclaimed space is not worth the pause of a defragmentation."""
 _DIVERGED_REVISIONS: Final = 1000
-"""Status reads revision and applied index one after the other, so a busy member may be a few
-revisions off.
+"""etcd reads the revision and the applied index of a status one after the other, so a busy member may seem to
+be a few revisions off.
 """
 _DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p99_s", "commits", 0.025, 0.25))
-"""Of the 99th percentile, in seconds: what etcd's FAQ advises, and where its alerting rules warn."""
+"""Two limits for each 99th percentile, in seconds: what etcd's FAQ advises, and where etcd's alerting rules warn."""
 _LEADER_CHANGES_ALERT: Final = (4, 900.0)
-"""Changes in seconds at which etcd's alerting rules warn."""
+"""The number of leader changes, and the period in seconds, at which etcd's alerting rules warn."""
 _LAST_DAY_S: Final = 86400.0
 _UPDATE: Final = "update to the latest patch release"
 _Version = tuple[int, ...]
@@ -64,13 +64,17 @@ _KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str,
         "update to 3.5.26 or later before 3.6",
     ),
 )
-"""Ranges of versions (the first with the fault, the first without), severity, fault and remedy."""
+"""Each known fault of etcd has version ranges, a severity, a description and a remedy.
+
+A range is the first version with the fault and the first version without the fault.
+"""
 
 
 def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """Return how to shrink the databases. Every key keeps its latest value, so the latest revision is safe to name.
 
-    A compaction deletes history that clients may need. So the fix is automatic only if none is needed.
+    A compaction deletes history that clients may need. So the fix is automatic only if it needs no
+    compaction.
     """
     sizes = [status.etcd for status in facts.now.statuses if status.etcd is not None]
     known = facts.now.leader or next(iter(facts.now.statuses), None)
@@ -120,7 +124,7 @@ def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A firewall may keep raftctl from a peer URL, so a closed one alone is only a remark."""
+    """Report wrong or closed peer URLs. A closed URL alone is only a remark, as a firewall may block raftctl."""
     own = facts.etcd.own_options
     for status in facts.now.statuses:
         if status.etcd is None or (peer := facts.etcd.peer_urls.get(status.node_id)) is None:
@@ -196,7 +200,7 @@ def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The same applied index with another revision, in both polls: the data differs."""
+    """Report members whose data differs: in both polls they have the same applied index, but different revisions."""
     if not facts.has_two_polls:
         return
     leader = facts.now.leader or next(iter(facts.now.statuses), None)
@@ -214,7 +218,7 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
                 f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry, so their data differs"
             )
     voters = facts.now.membership.voters
-    for node, evidence in apart.items():  # rejoin-node compares the hashes of the others before it acts
+    for node, evidence in apart.items():  # rejoin-node compares the hashes of the other members before it acts
         odd = node if len(apart) == 1 else leader.node_id if leader and len(apart) == len(voters) - 1 else None
         yield Diagnosis(
             severity=Severity.BAD, node=node, evidence=evidence, fix=_to_rebuild(odd if len(voters) > 2 else None)
@@ -253,7 +257,7 @@ def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Those that members present."""
+    """Report certificates that members present and that are due for renewal."""
     for one in facts.etcd.certificates:
         if one.use not in {"server", "peer"} or not one.not_after:
             continue
@@ -286,7 +290,7 @@ def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """The member that has run the shortest says most about the present."""
+    """Report frequent leader changes, as counted by the member with the shortest uptime, whose count is the most recent."""
     most, period_s = _LEADER_CHANGES_ALERT
     seen = [(one.uptime_s, one.leader_changes) for one in facts.etcd.metrics.values() if one.uptime_s and one.leader_changes]
     if often := [(up_s, changes) for up_s, changes in seen if changes >= most * max(1.0, up_s / period_s)]:

@@ -1,7 +1,7 @@
 """The rules before a member of etcd is rebuilt.
 
-Removing it needs a quorum while it is still counted, and must leave one. Source: etcd's
-server/etcdserver/api/membership.
+Removing the member needs a quorum while the member still counts, and must leave a quorum afterwards. Source:
+etcd's server/etcdserver/api/membership.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ Digests = Mapping[int, DigestReply | CtlError]
 
 
 def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_holder: LockHolder | None) -> list[Finding]:
-    """`digests`: of the other members."""
+    """Return the rules for rebuilding the member `target`. `digests` are the hashes of the other members."""
     membership = observed.membership
     places = [address.raft for address in membership.nodes.values()]
     twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if (observed.lag(status.node_id) or 0) > LAG_MAX]
-    # etcd may blame the wrong one for corruption; data-agrees does not
+    # etcd may blame the wrong member for corruption, so the rule `data-agrees` compares the hashes instead.
     alarms = [one for status in observed.of_members for one in status.alarms if one.node != target and one.code != "corrupt"]
     return [
         has_leader(observed),
@@ -68,7 +68,9 @@ def alarm_names(alarms: Iterable[Alarm]) -> str:
 
 
 def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) -> Finding:
-    """Return the rule that members have equal hashes. It is unknown while one is missing."""
+    """Return the rule that the members have equal hashes. A missing hash makes the result unknown, unless
+    other hashes differ.
+    """
     hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
     missing = [f"node {node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
     hint = Command("verify digest")

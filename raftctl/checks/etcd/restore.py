@@ -14,15 +14,13 @@ from raftctl.text import listed, node_list
 
 
 def best_copy(observed: Observation) -> NodeStatus | None:
-    """Return the voter that has applied most; what is applied is committed. A learner sends no
-    snapshot.
-    """
+    """Return the voter that has applied the most entries. Applied entries are committed. Learners send no snapshots."""
     voters = [status for status in observed.of_members if status.state != State.LEARNER]
     return max(voters, key=lambda status: index_of(status.applied), default=None)
 
 
 def quorum_lost(observed: Observation) -> Finding:
-    """Return the rule for a restore from a survivor."""
+    """Return the rule that the quorum is lost, which a restore from a survivor requires."""
     quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
     measured = f"{quorum.reachable} of {quorum.voters} voters answer"
     if quorum.reached:
@@ -35,7 +33,9 @@ def quorum_lost(observed: Observation) -> Finding:
 
 
 def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool) -> Finding:
-    """Return the rule that the old cluster is not back. `returned`: the members that have answered for it."""
+    """Return the rule that the old cluster has not come back. `returned` has the members that answered for
+    the old cluster.
+    """
     keep = Advice("to keep the old cluster", Command("runs abort", run_id)) if can_undo else None
     hint = Advice(
         keep, "to discard the writes of the old cluster", Command("runs resume", run_id, override="old-cluster-stopped")
@@ -53,18 +53,18 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
 
 
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
-    """Return the rule that a cluster without a quorum has stayed at the revision `planned`, as far as any command saw."""
+    """Return the rule that no command has seen a cluster without a quorum advance beyond the revision `planned`."""
     hint = Advice("to keep the newer data", Command("runs abort", run_id))
     measured, wanted = f"a member has reported revision {revision}", f"no revision after {planned}, the latest in the plan"
     return finding("snapshot-latest", revision <= planned, measured, wanted, hint=hint)
 
 
 def members_known(observed: Observation, listening: Mapping[int, str], moved: Container[int] = ()) -> Finding:
-    """Return the rule that no member is overlooked that runs and does not answer.
+    """Return the rule that every member either answers or is stopped.
 
     Args:
-        listening: By restored member, an address of it that accepts connections.
-        moved: The members whose status is that of another address.
+        listening: For each restored member that runs, an address that accepts connections.
+        moved: The members whose status came from a different address.
     """
     mute = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
     wanted = "every member either answers or is stopped"
@@ -81,7 +81,10 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
 
 
 def left_out_stopped(listening: Mapping[int, str]) -> Finding:
-    """Return the rule that nothing runs at the addresses that a restore gives up. `listening`: those at which it does."""
+    """Return the rule that nothing runs at the addresses that a restore gives up.
+
+    `listening` has those of the addresses at which something does run.
+    """
     measured = (
         listed(f"node {node} runs at {url}" for node, url in listening.items())
         if listening
@@ -92,7 +95,7 @@ def left_out_stopped(listening: Mapping[int, str]) -> Finding:
 
 
 def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence[str] | None = None) -> Finding:
-    """Return the rule that a snapshot is of this cluster, by peer URLs: it holds no id of its cluster.
+    """Return the rule that a snapshot belongs to this cluster. Peer URLs are compared, as a snapshot has no cluster id.
 
     Args:
         known: The peer URLs of the members.
@@ -118,7 +121,7 @@ def _hosts(urls: Sequence[str]) -> set[str]:
 
 
 def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hint) -> list[Finding]:
-    """Return the rules for the program that restores. `hint`: how to get another one."""
+    """Return the rules for `etcdutl`, the program that restores. `hint` says how to get another version."""
     theirs = sorted({status.version for status in observed.statuses})
     own = version.split(".")[:2]
     fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
@@ -127,7 +130,8 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hin
         f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
         "etcdutl has the members' minor version, or 3.5 for members of 3.4",
     )
-    verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL  # no member need answer
+    # A restore must be possible even if no member answers.
+    verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
     return [
         Finding(
             rule="etcdutl-fits", verdict=verdict, measured=measured, threshold=wanted, hint=Advice(hint), overridable=True

@@ -1,4 +1,4 @@
-"""The rule that the revision of etcd has not gone back; `client/etcd/identity.py` says how that is seen."""
+"""The rule that etcd's revision has not gone back. `client/etcd/identity.py` explains how that is detected."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftctl.cluster.observation import Observation
 
 
 def highest_revision(observed: Observation) -> int:
-    """Return the highest revision of the members that answer; 0 if none does."""
+    """Return the highest revision of the members that answer, or 0 if no member answers."""
     return max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
 
 

@@ -10,8 +10,8 @@ from raftctl.cluster.observation import Observation
 from raftctl.text import listed
 
 CAUGHT_UP_LAG: Final = 100
-"""Entries that a member of etcd may lack and count as caught up. Defragmenting a member while another
-one catches up has corrupted data before etcd 3.5.23.
+"""Entries that a member of etcd may lack and count as caught up. Defragmenting a member while another member
+catches up has corrupted data before etcd 3.5.23.
 """
 
 
