@@ -1,4 +1,4 @@
-"""The Typer application. It imports a command of `command_table` when that is called."""
+"""The Typer application. It imports each command of `command_table` only when the command is called."""
 
 from __future__ import annotations
 
@@ -52,7 +52,11 @@ class LazyGroup(Group):
         return super().get_command(ctx, cmd_name)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Read `snapshot 2` as `snapshot --node 2`: an argument of a group would hide its commands."""
+        """Parse the arguments, and read `snapshot 2` as `snapshot --node 2`.
+
+        The group cannot declare the node as an argument, because that argument would hide the group's
+        subcommands.
+        """
         if self._default and args and args[0] not in {*self.commands, *ctx.help_option_names} and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
@@ -92,7 +96,7 @@ def _build(path: str) -> Any:
 
 
 def _group(path: str, function: Callable[..., None] | None) -> LazyGroup:
-    """Return a group. With a function it is also a command, as `snapshot` is."""
+    """Return a group. If `function` is given, the group is also a command, as `snapshot` is."""
     app = _typer(name=path.rpartition(" ")[2], cls=LazyGroup)
     if function is None:
         app.callback(help=COMMANDS[path].summary, no_args_is_help=True, rich_help_panel=panel_of(path))(lambda: None)

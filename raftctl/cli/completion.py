@@ -1,4 +1,4 @@
-"""Answers the Tab key. The shell's script describes the command line in environment variables."""
+"""Answers requests for tab completion. The shell's script describes the command line in environment variables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ VARIABLE: Final = "_RAFTCTL_COMPLETE"
 
 def complete(instruction: str) -> int:
     """Print the answer to the instruction in `VARIABLE`; return the exit code."""
-    os.environ["COLUMNS"] = "10000"  # or Typer wraps descriptions, and the shell reads each line as a candidate
+    os.environ["COLUMNS"] = "10000"  # otherwise Typer wraps descriptions, and the shell reads each line as a candidate
     if instruction == "complete_bash":
         _rejoin_bash_words()
     completion_init()
@@ -37,8 +37,8 @@ def _rejoin_bash_words() -> None:
 
 
 def _joined(words: Sequence[str]) -> list[str]:
-    """Return the words as they were typed. The value in `--option=value` stays a word of its own,
-    as bash replaces only that.
+    """Return the words as they were typed. The value in `--option=value` stays a word of its own, because
+    bash replaces only the value.
     """
     whole = [words[0]]
     is_open = False

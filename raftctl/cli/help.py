@@ -1,7 +1,7 @@
 """How help looks: plain sections that read the same on a terminal, in a pipe and on paper.
 
-Help of a command shows its own options only, so that it fits on a screen. Those that every command
-has are on a page of their own (`raftctl help options`).
+The help of a command shows only the command's own options, so that it fits on a screen. The common options
+are on a page of their own (`raftctl help options`).
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from raftctl.output.folding import folded
 from raftctl.session import Invocation
 
 _ETCD_ONLY: Final = "On etcd:"
-"""Begins the help of an option that has no effect on our own engine."""
+"""The prefix of the help text of an option that has no effect on raft_engine."""
 
 _ETCD_OPTIONS: Final = frozenset({"--user", "--password-file"})
 
 _WORDS: Final = "raftctl.words"
-"""Where the context keeps the command line: options behind `--help` count, too."""
+"""The key under which Typer's context keeps the command line, so that options after `--help` count too."""
 _SHORT_HELP: Final = 200
-"""Characters of a command's short help; Typer cuts it at 45."""
+"""The length limit of a command's short help, in characters. Typer's own limit is 45."""
 
 _JSON_PAGE: Final = """\
 With -o json, a result is one document on standard output:
@@ -92,8 +92,10 @@ class Command(TyperCommand):
 
 
 def _check_given_once(options: Sequence[Any], ctx: Any, args: Sequence[str]) -> None:
-    """Refuse two values for an option that takes one: the first would be ignored. Common options
-    may be typed behind an alias that has them, so their last value counts.
+    """Refuse two values for an option that takes one value, because the first value would be ignored.
+
+    Common options are exempt, and their last value counts: a user may repeat an option that a shell alias
+    already has.
     """
     for option in options:
         if isinstance(option, TyperOption) and not (_is_common(option) or option.multiple or option.is_flag):
@@ -141,7 +143,10 @@ class Group(TyperGroup):
 
 
 def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None:
-    """Write the commands by panel: those listed in one of these ways with a summary, the others by name."""
+    """Write the commands of a group by panel.
+
+    Commands that are listed in one of `ways` get a summary. The other commands are written by name only.
+    """
     is_etcd = is_for_etcd(ctx)
     paths = _listed(ctx, *ways, *[Listed.ON_ETCD] * is_etcd)
     width = max(map(len, paths), default=0)
@@ -183,7 +188,7 @@ def _path(ctx: Any) -> str:
 
 
 def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
-    """Return the paths, by name, of a group's commands that are listed in one of these ways."""
+    """Return the path of each command of a group that is listed in one of `ways`, by the command's name."""
     is_etcd = is_for_etcd(ctx)
     paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works_on_etcd(one))]
     return {one.rpartition(" ")[2]: one for one in paths}
@@ -191,7 +196,7 @@ def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
 
 def is_for_etcd(ctx: Any) -> bool:
     """Whether help is asked for on an etcd cluster."""
-    if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is for our own engine
+    if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is generated for raft_engine
         return False
     return _names_etcd(ctx)
 
@@ -212,7 +217,7 @@ def _names_etcd(ctx: Any) -> bool:
 
 
 def _page(ctx: Any) -> Works:
-    """Return what the help says differently on etcd; nothing for our own engine."""
+    """Return the parts of a command's help that differ on etcd. For raft_engine the result is empty."""
     return (COMMANDS[_path(ctx)].etcd if _path(ctx) and is_for_etcd(ctx) else None) or Works()
 
 
@@ -222,7 +227,7 @@ def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
 
 
 def _write_text(ctx: Any, formatter: Any) -> bool:
-    """Write the description of a command on etcd; return whether it has one of its own."""
+    """Write the description of a command on etcd, and return whether the command has a separate description for etcd."""
     path, text = _path(ctx), _page(ctx).text
     if is_for_etcd(ctx) and not works_on_etcd(path):
         text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
@@ -268,7 +273,7 @@ def _is_common(parameter: Any) -> bool:
 
 
 def _is_own_timeout(command: Any, parameter: Any) -> bool:
-    """Whether this is `--timeout`, and means something else here than to most commands."""
+    """Return whether the parameter is `--timeout` and has a special meaning for this command."""
     is_root = getattr(command.callback, "raftctl_function", None) is None
     return (
         parameter.name == TIMEOUT_NAME

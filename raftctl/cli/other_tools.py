@@ -43,4 +43,4 @@ _TYPED: Final = {
     Advice("the option is --endpoint URL"): ("--endpoints",),
 }
 EQUIVALENTS: Final = {typed: ours for ours, theirs in _TYPED.items() for typed in theirs}
-"""By the words that follow `raftctl`."""
+"""The raftctl equivalent of each foreign command or option, by the words that the user typed after `raftctl`."""

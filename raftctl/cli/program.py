@@ -33,7 +33,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
     code = _run_line(arguments)
     if code == ExitCode.INTERRUPTED:
         signals.end_by_interrupt()
-    gc.freeze()  # or the interpreter searches all objects for garbage as it exits
+    gc.freeze()  # otherwise the interpreter searches all objects for garbage as it exits
     sys.exit(code)
 
 
@@ -82,7 +82,7 @@ def _run_reporting_errors(current: Invocation, arguments: Sequence[str]) -> int:
 def _dispatch(current: Invocation, arguments: Sequence[str]) -> int:
     """Parse the command line and call its command.
 
-    Typer's `main` is not used, as it swallows Ctrl-C, after which raftctl must say what may have
+    Typer's `main` is not used, because it swallows Ctrl-C. After Ctrl-C, raftctl must say what may have
     changed.
     """
     program = root()
@@ -97,7 +97,7 @@ def _dispatch(current: Invocation, arguments: Sequence[str]) -> int:
 
 
 def _usage_error(current: Invocation, error: typer.TyperException, arguments: Sequence[str]) -> int:
-    """Print what is wrong with the command line, in the format that it asks for."""
+    """Print what is wrong with the command line, in the output format that the command line asks for."""
     context = getattr(error, "ctx", None)
     message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
     wants_json = any(word in {"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"} for word in arguments)
@@ -109,7 +109,8 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
     typed = max((path for path in COMMANDS if f" {path} " in f" {' '.join(arguments)} "), key=len, default="")
-    if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):  # no option would help
+    # The command does not work on etcd, whatever its options are.
+    if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):
         refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
         current.session.output.error(refusal)
         return refusal.exit_code

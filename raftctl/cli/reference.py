@@ -41,7 +41,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
 
 
 def _tree(name: str, command: Any, context: Any) -> Iterator[str]:
-    """A command, or all commands of a group."""
+    """Yield the reference of a command, or of all commands of a group."""
     if getattr(command.callback, "raftctl_function", None) is not None:
         yield from _command(name, command, context)
     for sub, subcommand in getattr(command, "commands", {}).items():
@@ -49,7 +49,7 @@ def _tree(name: str, command: Any, context: Any) -> Iterator[str]:
 
 
 def _explain(command: Any) -> Iterator[str]:
-    """The commands under it are described where they act."""
+    """Yield the reference of `explain`. Its subcommands are only listed, as each is described under its own name."""
     actions = [
         f"{name} {sub}" if sub else name
         for name, one in command.commands.items()
