@@ -1,7 +1,7 @@
-"""Sends a request to the node that it is for, whatever stands at the address.
+"""Sends a request to one specific node, even if a load balancer stands at the address.
 
-An endpoint may be a load balancer. So a request for one node goes to the member's own address if
-that answers, and names the node; any other node refuses it, and it is sent again.
+A request for one node goes to the member's own address if that address answers, and names the node in a
+header. Any other node refuses the request, and raftctl then sends the request again.
 """
 
 from __future__ import annotations
@@ -18,11 +18,15 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
 TRIES_MAX: Final = 100
-"""A balancer that draws one of seven nodes at random misses one this often once in five million."""
+"""The most attempts for one request.
+
+A balancer that picks one of seven nodes at random misses a given node this many times in a row once in five
+million requests.
+"""
 _TRIES_PER_NODE: Final = 12
-"""A search then misses a node once in 160,000 times or less."""
+"""With this many attempts per node, a search misses a node at most once in 160,000 searches."""
 _SAME_NODE_MAX: Final = 16
-"""An endpoint that leads to one node this often is another name of that node."""
+"""An endpoint that leads to the same node this many times counts as another name of that node."""
 _HINT: Final = "make the members' own addresses reachable, or give the context one endpoint for each node"
 
 
@@ -40,8 +44,8 @@ def send_to_node(
     """Return the reply of `node`, whatever its status. Thread-safe.
 
     Raises:
-        CtlError: As `Http.send`; `unreachable` if only other nodes answer; `needs_attention` if
-            another node, which is too old to refuse it, has carried out a change.
+        CtlError: As `Http.send`; `unreachable` if only other nodes answer; `needs_attention` if another node,
+            which is too old to refuse the request, has carried out a change.
     """
     named = {**(headers or {}), "x-raft-node": str(node)}
     for _ in range(TRIES_MAX):
@@ -53,8 +57,8 @@ def send_to_node(
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"
             raise CtlError("needs_attention", message, hint=Advice(see("status"), f"then {_HINT}"))
         if method != "GET" and reply.status >= 500:
-            return reply  # its outcome may be unknown
-        named["connection"] = "close"  # a balancer of connections chooses anew for the next one
+            return reply  # the outcome of the request may be unknown
+        named["connection"] = "close"  # a balancer that assigns whole connections picks a node again for the next connection
     raise CtlError("unreachable", f"requests to {url} reach other nodes, but never node {node}", unchanged=True, hint=_HINT)
 
 
@@ -77,11 +81,12 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
 
 
 def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None:
-    """Check an address that is not the node's own, before a change in a cluster with nodes before
-    0.3: those carry out what is meant for another node.
+    """Check that a change may be sent to an address that is not the node's own address.
+
+    The check is for clusters with nodes before 0.3, which carry out requests that name another node.
 
     Raises:
-        CtlError: `other_node`, it leads to several nodes.
+        CtlError: `other_node` if the address leads to several nodes.
     """
     search = Search(http, f"{url}/v1/status", 1, is_balancer=is_balancer)
     while not search.is_balancer and search.next(str(node)) is not None:
@@ -92,7 +97,7 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
 
 
 class Search:
-    """Asks one URL again and again, to meet each of the nodes that may stand behind it."""
+    """Polls one URL repeatedly, to reach each of the nodes that may be behind the URL."""
 
     def __init__(self, http: Http, url: str, nodes: int, *, is_balancer: bool) -> None:
         self.is_balancer = is_balancer
@@ -104,7 +109,7 @@ class Search:
         self._time = Deadline(max(http.full_timeout_s, 0.001))
 
     def next(self, first: str) -> Reply | CtlError | None:
-        """Return another reply; None: give up. `first`: the node that answered before the search."""
+        """Return another reply, or None when the search should end. `first` is the node that answered before the search."""
         tries_max = _TRIES_PER_NODE * max(self._nodes, len(self._met)) if self.is_balancer else 0
         if self._time.is_over or self.tries >= max(tries_max, _SAME_NODE_MAX):
             return None

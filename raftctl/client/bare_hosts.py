@@ -1,7 +1,7 @@
 """Finds the port of an endpoint that is only a host.
 
-A bare host means port 9101. Earlier versions took it for port 80 or 443, so a node that answers there
-is preferred. No token is sent while it is not known which port is meant.
+A bare host means port 9101. Earlier versions read a bare host as port 80 or 443, so a node that answers there
+is preferred. No token is sent until the port is known.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from raftctl.client.transport import NoReplyError, NotSentError, Transport, load
 
 
 def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dict[str, list[str]]:
-    """Return the URLs to use for each host: one, or both if its port stays unknown.
+    """Return the URLs to use for each host: one URL, or the URLs of both ports if the port stays unknown.
 
-    A host at which neither port answers is taken to be like the others.
+    A host at which neither port answers is assumed to use the same port as the other hosts.
 
     Args:
         urls: The URL of each bare host, with the usual port.
@@ -28,7 +28,7 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
         timeout_s: How long a port has to answer.
 
     Raises:
-        CtlError: `config`, a file cannot be used.
+        CtlError: `config` if a TLS file cannot be used.
     """
     load_httpx()
     transport = Transport()
@@ -40,7 +40,7 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
             reply = transport.send("GET", url, {}, b"", connect_timeout_s=timeout_s, timeout_s=timeout_s, tls=secure)
         except (NotSentError, NoReplyError):
             return None
-        return reply if reply.status < HTTPStatus.BAD_GATEWAY else None  # a proxy whose node is down
+        return reply if reply.status < HTTPStatus.BAD_GATEWAY else None  # 502 and above come from a proxy whose node is down
 
     web = [url.rpartition(":")[0] for url in urls]
     replies = call_all(ask, [*(f"{url}/v1/status" for url in web), *(f"{url}/livez" for url in urls)])

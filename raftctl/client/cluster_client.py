@@ -1,8 +1,7 @@
 """The client of raft_engine: the requests and paths of its HTTP API.
 
-A node that answers 421 names the leader. The client follows it once, and only to an address from
-the configured endpoints or their membership, so that no request and no token goes to a foreign
-host.
+A node that answers 421 names the leader. The client follows that redirect once, and only to an address from
+the configured endpoints or their membership, so that no request and no token goes to a foreign host.
 Source: docs/http-api.md.
 """
 
@@ -49,7 +48,7 @@ _STATUS: Final = "/v1/status"
 _JSON: Final = {"content-type": "application/json"}
 _JSON_KEYS_MAX: Final = 1000
 _PART_WITHIN_S: Final = 60.0
-"""A part of a backup may be large and the way to the node slow."""
+"""The time limit for one part of a backup. A part may be large, and the connection to the node may be slow."""
 _READ_THAT_NEEDS: Final = {
     "write": "/v1/settings/may-write",
     "operate": "/v1/history?limit=1",
@@ -57,7 +56,7 @@ _READ_THAT_NEEDS: Final = {
 }
 """For each role, a request that changes nothing and is refused to every lower role."""
 _DISK_WAIT_S: Final = 5.0
-"""A wipe waits for several directories to be on disk."""
+"""The additional time for a wipe, which waits until several directories are synced to disk."""
 
 
 class HttpClusterClient:
@@ -67,7 +66,7 @@ class HttpClusterClient:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
         self._gets_packed = True
-        """False once a node of version 0.2.0 was asked for a list."""
+        """Whether lists come in the packed format. False once a node of version 0.2.0 was asked for a list."""
 
     def close(self) -> None:
         self._http.close()
@@ -95,7 +94,7 @@ class HttpClusterClient:
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
-        """Return the refusal of each node that denies the caller this role. It only reads."""
+        """Return the refusal of each node that denies the caller this role. The method sends only reads."""
         replies = self._get_each(nodes, _READ_THAT_NEEDS[role], bytes)
         return {node: one for node, one in replies.items() if isinstance(one, CtlError) and one.code == "forbidden"}
 
@@ -108,7 +107,7 @@ class HttpClusterClient:
         return self._get_each(nodes, "/v1/node/retired", models.RetiredList)
 
     def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
-        """Return the text that Prometheus reads of each node, or its error."""
+        """Return each node's metrics in the Prometheus text format, or the node's error."""
         return self._get_each(nodes, "/metrics", bytes)
 
     def _get_each(
@@ -128,8 +127,9 @@ class HttpClusterClient:
         return self._nodes.statuses_at(urls)
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
-        """The `date` header is cut off to whole seconds, so the result is a range of one second and
-        the round trip.
+        """Return the range of seconds by which each node's clock is ahead.
+
+        The `date` header has whole seconds only, so the width of the range is one second plus the round trip.
         """
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
@@ -169,7 +169,7 @@ class HttpClusterClient:
     # -- members -----------------------------------------------------------------------------------
 
     def add_learner(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
-        """Returns when the learner has caught up, or after `wait_s`."""
+        """Add a learner. Return when the learner has caught up, or after `wait_s`."""
         body = {"id": node, "raft": address.raft, "management": address.management}
         return self._act(None, "/v1/membership/learners", body, expect, wait_s)
 
@@ -219,8 +219,10 @@ class HttpClusterClient:
     def wipe(
         self, node: int, *, cluster: str, recover_until: LogId, reason: str, expect_run: EngineRun | None
     ) -> models.WipeReply:
-        """`expect_run`: the wipe is refused if the engine has run since, as no barrier covers what
-        it acknowledged then.
+        """Wipe a stopped node.
+
+        With `expect_run`, the node refuses the wipe if its engine has run again since that run. No barrier
+        covers the entries that the node acknowledged in a later run.
         """
         body: dict[str, object] = {
             "confirm_node": node,
@@ -238,7 +240,7 @@ class HttpClusterClient:
         return self._call(node, "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S)
 
     def retire(self, node: int, *, cluster: str, incarnation: str) -> models.ActionReply:
-        """Have a node set its whole data directory aside and start empty, if it still has this incarnation."""
+        """Make a node set its whole data directory aside and start empty, if the node still has this incarnation."""
         body = {"confirm_node": node, "confirm_cluster": cluster, "incarnation": incarnation}
         return self._call(node, "POST", "/v1/node/retire", models.ActionReply, body, wait_s=_DISK_WAIT_S)
 
@@ -249,12 +251,17 @@ class HttpClusterClient:
     # -- backups -----------------------------------------------------------------------------------
 
     def begin_backup(self, node: int, *, stale: bool, wait_s: float, skip_damaged: bool = False) -> models.BackupReply:
-        """Have a node make a backup. `stale`: without asking a quorum. `skip_damaged`: of its intact keys."""
+        """Make a node start a backup.
+
+        Args:
+            stale: The node does not ask a quorum.
+            skip_damaged: The backup holds only the node's intact keys.
+        """
         query, body = f"?wait={_duration(wait_s)}", {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
         try:
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
         except CtlError as error:
-            if error.code != "not_found":  # version 0.2 has only the other route
+            if error.code != "not_found":  # version 0.2 has only `/v1/backup`
                 raise
         return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)
 
@@ -262,7 +269,7 @@ class HttpClusterClient:
         """Return at most `count` bytes from `begin`.
 
         Raises:
-            CtlError: `timed_out`: it is still being made.
+            CtlError: `timed_out` if the node is still making the backup.
         """
         url = self._nodes.url_of(node)
         path = f"/v1/backup/{_escaped(backup_id.encode())}?wait={_duration(wait_s)}"
@@ -278,15 +285,16 @@ class HttpClusterClient:
         return models.BackupPart(reply.body, int(size), sha256)
 
     def drop_backup(self, node: int, backup_id: str) -> models.ActionReply:
-        """Let the node give back the space of a backup."""
+        """Let the node free the disk space of a backup."""
         path = f"/v1/backup/{_escaped(backup_id.encode())}"
         return self._call(node, "DELETE", path, models.ActionReply, {})
 
     def begin_with_backup(
         self, node: int, *, checksum: bytes, size_bytes: int, offset: int, data: bytes, wait_s: float
     ) -> models.NewClusterReply:
-        """Send a part of a backup to an empty node; with the last one it begins a new cluster.
-        `checksum`: end of the file.
+        """Send a part of a backup to an empty node. After the last part, the node starts a new cluster.
+
+        `checksum` is the checksum at the end of the backup file.
         """
         body = {"checksum": checksum, "size_bytes": size_bytes, "offset": offset, "data": data}
         return self._call(node, "PUT", "/v1/new-cluster", models.NewClusterReply, body, wait_s=wait_s)
@@ -304,10 +312,11 @@ class HttpClusterClient:
         return decoded(self._try_nodes("DELETE", f"/v1/kv/{_escaped(key)}", None, headers), models.WriteReply, "the leader")
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> models.WriteReply:
-        """Do all operations in one entry, or none.
+        """Carry out all operations atomically, in one log entry.
 
         Raises:
-            CtlError: `precondition_failed`; `key` says whose check failed.
+            CtlError: `precondition_failed` if a condition fails. The error's `key` names the key of that
+                condition.
         """
         headers = {**_JSON, "idempotency-key": request_id}
         body = msgspec.json.encode({"ops": operations})
@@ -319,7 +328,7 @@ class HttpClusterClient:
         return models.Value(reply.body, int(reply.headers.get("etag", "0").removeprefix("W/").strip('"') or 0))
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
-        """Return a page of keys. `content`: `rows`, `revisions` (rows without values), `keys` or `count`."""
+        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys` or `count`."""
         path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
         if self._gets_packed:
             reply = self._try_nodes("GET", f"{path}&limit={limit}&packed={content}")
@@ -331,11 +340,12 @@ class HttpClusterClient:
     def _try_nodes(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Reply:
-        """Send to a node that can serve. If that fails because a probe had no answer, try again
-        with the whole request timeout.
+        """Send a request to a node that can serve it. If a probe gets no answer, try again with the full
+        request timeout.
 
-        Nothing was sent to the silent node. By the second try another node may lead, and a slow
-        node may have answered. Behind a balancer, the second try names the leader.
+        The second try is safe, because the request was not sent to the unresponsive node. By the second try
+        another node may lead, and a slow node may have answered. Behind a balancer, the second try names the
+        leader.
         """
         self._nodes.learn_cluster()
         unanswered = set(self._nodes.known.unanswered)
@@ -358,11 +368,11 @@ class HttpClusterClient:
         return self._try_each(method, path, body, headers)
 
     def _try_each(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
-        """Send to the first endpoint or member that can serve, and follow it to the leader once.
+        """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
 
-        A node that is unreachable, knows no leader or does not take part has done nothing, so the
-        next one is tried; a removed node never knows a leader. The same holds for a read that was
-        not confirmed in time.
+        A node that is unreachable, knows no leader or does not participate has done nothing, so the next node
+        is tried. A removed node never knows a leader. The next node is also tried after a read that was not
+        confirmed in time.
         """
         order = self._nodes.known.order
         known = [*order, *(url for url in self._nodes.urls.values() if url not in order)]
@@ -388,7 +398,8 @@ class HttpClusterClient:
                 refused = reply
             elif not cannot_serve(reply):
                 return reply
-            elif refused is None or code_of(reply) == "no_leader":  # more specific than a stopped node
+            elif refused is None or code_of(reply) == "no_leader":
+                # `no_leader` is more informative than the error of a stopped node.
                 refused = reply
         if refused is not None:
             return refused
@@ -406,8 +417,8 @@ class HttpClusterClient:
         return require_endpoint(require_explanation(reply, method, url), method, url, path)
 
     def _probe(self, url: str) -> CtlError | None:
-        """Return why a node cannot be used. One that was silent before gets the whole request
-        timeout.
+        """Return why a node cannot be used, or None if it can. A node that did not answer before gets the
+        full request timeout.
         """
         within_s = self._http.full_timeout_s if url in self._nodes.known.unanswered else self._http.poll_timeout_s
         reply = self._nodes.get(url + "/livez", within_s=within_s)
@@ -420,7 +431,7 @@ class HttpClusterClient:
     def _act(
         self, node: int | None, path: str, body: Mapping[str, object], expect: Expect | None, wait_s: float
     ) -> models.ActionReply:
-        """Send a change. `node` None: to the leader."""
+        """Send a change to `node`, or to the leader if `node` is None."""
         if wait_s > 0:
             path = f"{path}?wait={_duration(wait_s)}"
         return self._call(node, "POST", path, models.ActionReply, {**body, **_expectation(expect)}, wait_s=wait_s)
@@ -435,7 +446,7 @@ class HttpClusterClient:
         *,
         wait_s: float = 0.0,
     ) -> T:
-        """Return the decoded reply of a node. None: of the leader, which is followed once."""
+        """Return the decoded reply of `node`. If `node` is None, ask the leader, and follow one redirect."""
         nodes = self._nodes
         if node is not None:
             url = nodes.url_of(node) if method == "GET" else nodes.url_to_change(node)
@@ -450,7 +461,7 @@ class HttpClusterClient:
     def _send(
         self, node: int | None, url: str, method: str, path: str, body: Mapping[str, object] | None, wait_s: float
     ) -> Reply:
-        """Send to one node; None: to any node at `url`."""
+        """Send a request to `node`. If `node` is None, any node at `url` may answer."""
         if method != "GET":
             self._nodes.identity.check_is_one()
         content = None if body is None else msgspec.json.encode(body)
@@ -463,7 +474,7 @@ def _no_answer(silent: Sequence[CtlError]) -> CtlError:
     if len(silent) == 1 or all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in silent):
         return silent[0]
     if late := next((error for error in silent if isinstance(error, NoTimeLeftError)), None):
-        return late  # that node may be well, so it is not true that no node answers
+        return late  # the node that had no time may be healthy, so "no node answers" would be wrong
     return no_node_answers([(error.message, error.hint) for error in silent], check_with=Command("status"))
 
 

@@ -1,17 +1,17 @@
-"""Which cluster the requests of a command are meant for, so that none reaches another one.
+"""Decides which cluster a command's requests are for, so that no request reaches a different cluster.
 
-Addresses outlive clusters: a machine is reused, a context has one wrong endpoint, or a restore starts a
-new cluster on the old nodes. The name of the cluster cannot decide, because staging and a restored
-copy may have the same one. A fixed id cannot either, because a recovery gives the operator's own
-cluster a new id, and every context would stop working at the worst time.
+Addresses outlive clusters: a machine is reused, a context has one wrong endpoint, or a restore starts a new
+cluster on the old nodes. The name of the cluster cannot decide, because staging and a restored copy may have
+the same name. A fixed id cannot decide either, because a recovery gives the operator's own cluster a new id,
+and every context would stop working at the worst time.
 
-So the id comes from the first of these: the `cluster-id` of the context, the cluster that the context
-has reached before, the cluster of most endpoints. A remembered id gives way only to a successor: a
-cluster of the same name that says that it continues the old one, or that has the same nodes at the
-same addresses. If the endpoints are divided and nothing decides, no change is sent.
+So the id comes from the first of these: the `cluster-id` of the context, the cluster that the context has
+reached before, the cluster of most endpoints. A remembered id gives way only to a successor: a cluster of the
+same name that reports that it continues the old cluster, or that has the same nodes at the same addresses. If
+the endpoints are divided and nothing decides, no change is sent.
 
-Every request but a status poll carries the id, and nodes refuse what is meant for another cluster.
-Nodes of 0.1.0 do not, so their status is compared first.
+Every request but a status poll carries the id, and nodes refuse requests for another cluster. Nodes of 0.1.0
+do not check the id, so their status is compared first.
 Source: docs/configuration.md (cluster-id).
 """
 
@@ -32,14 +32,14 @@ from raftctl.text import listed, printable
 
 
 class ClusterIdentity:
-    """`id`: empty as long as it is not known.
+    """The identity of the expected cluster. `id` is empty until the id is known.
 
     Args:
-        context: whose cluster is remembered beyond this process; None: none is.
-        named: the id that the context names.
-        confirmed: the name that the user gave with --confirm.
-        report: says which cluster a context is for when that is first remembered, as only the user
-            can know whether it is right.
+        context: The context whose cluster is remembered beyond this process, or None to remember nothing.
+        named: The id that the context names.
+        confirmed: The name that the user gave with --confirm.
+        report: Tells the user which cluster a context is for, when that cluster is first remembered. Only the
+            user can know whether the cluster is the right one.
     """
 
     def __init__(
@@ -58,20 +58,22 @@ class ClusterIdentity:
         self._report = report
         self._mixed = ""
         self.has_refused = False
-        """Whether a node of another cluster was met, which may be the successor of this one."""
+        """Whether a node of another cluster has answered. That cluster may be the successor of the expected cluster."""
 
     def must_be_learned(self, endpoints: int) -> bool:
-        """Whether a request may reach the wrong cluster: there are several endpoints, or they are a
-        context's.
+        """Return whether the cluster's id must be determined before a request is sent.
+
+        That is the case if the id is unknown, and there are several endpoints or the endpoints come from a
+        context.
         """
         return not self.id and (endpoints > 1 or self._context is not None)
 
     def learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
-        """Take note of the cluster that the endpoints belong to.
+        """Record the cluster that the endpoints belong to.
 
         Args:
-            statuses: by URL.
-            is_sure: remember it beyond this process.
+            statuses: The status at each URL.
+            is_sure: Whether to remember the cluster beyond this process.
         """
         founded = formed_and_valid(statuses)
         ids = [status.cluster_id for status in founded.values()]
@@ -87,13 +89,15 @@ class ClusterIdentity:
             self._remember({url: status for url, status in founded.items() if status.cluster_id == self.id}, is_sure=is_sure)
 
     def adopt(self, statuses: Mapping[str, NodeStatus]) -> None:
-        """Remember the one cluster of these endpoints, whichever one was known before."""
+        """Remember the single cluster of these endpoints, in place of any cluster that was known before."""
         self.id = next(iter(statuses.values())).cluster_id
         self._remember(statuses, is_sure=True)
 
     def _is_recreated(self, statuses: Mapping[str, NodeStatus]) -> bool:
-        """Whether another cluster of the same name has taken the place of the known one: it says
-        so, as after a recovery, or it has the same nodes, as after a restore.
+        """Return whether another cluster of the same name has replaced the known cluster.
+
+        After a recovery, the new cluster reports that it continues the old cluster. After a restore, the new
+        cluster has the same nodes.
         """
         known = self._known
         if known is None or any(status.cluster != known.name for status in statuses.values()):
@@ -105,7 +109,7 @@ class ClusterIdentity:
         return bool(pairs) and all(before == now for before, now in pairs)
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
-        """Remember the cluster with all its members: any of them may be the one that survives."""
+        """Remember the cluster with all its members, because any member may be the only one to survive."""
         newest = max(statuses.values(), key=lambda status: status.membership.order)
         members = {address.management: node for node, address in newest.membership.nodes.items() if address.management}
         answered = {url: status.node_id for url, status in statuses.items()}
@@ -129,18 +133,20 @@ class ClusterIdentity:
 
     @property
     def former_members(self) -> Mapping[str, int]:
-        """The node at each URL at which the context has met its cluster."""
+        """The node id at each URL at which the context has reached its cluster."""
         return self._known.nodes if self._known is not None else {}
 
     @property
     def meant(self) -> tuple[str, str] | None:
-        """Name and id of the cluster, None if it is not known. A context may name the id alone."""
+        """The name and the id of the expected cluster, or None if the cluster is not known. A context may
+        name the id alone.
+        """
         if not self.id:
             return None
         return (self._known.name if self._known is not None else "", self.id)
 
     def refusal(self, url: str, cluster_id: str) -> CtlError | None:
-        """Return why nothing may be sent to a node: it belongs to another cluster."""
+        """Return the error for a node of another cluster, to which nothing may be sent. Return None for any other node."""
         if not self.id or cluster_id in {"", self.id}:
             return None
         self.has_refused = True
@@ -155,10 +161,10 @@ class ClusterIdentity:
         return Advice("correct the endpoints", "if that is the right cluster now", Command("context use", self._context))
 
     def check_is_one(self) -> None:
-        """Check that it is clear which cluster is meant.
+        """Check that the endpoints identify a single cluster.
 
         Raises:
-            CtlError: The endpoints belong to several clusters, and nothing says which one is meant.
+            CtlError: The endpoints belong to several clusters, and nothing says which cluster to use.
         """
         if self._mixed:
             message = f"the endpoints belong to different clusters: {self._mixed}; nothing was sent"
@@ -166,7 +172,7 @@ class ClusterIdentity:
 
 
 def _shown(statuses: Mapping[str, NodeStatus]) -> str:
-    """Return each cluster once, with an endpoint of it."""
+    """Return a text that names each cluster once, with one of the cluster's endpoints."""
     first: dict[str, str] = {}
     for url, status in statuses.items():
         first.setdefault(status.cluster_id, f"{printable(status.cluster)} ({url})")

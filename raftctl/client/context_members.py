@@ -1,4 +1,4 @@
-"""Relates the endpoints of contexts to addresses: of members that a command has changed, and on the command line."""
+"""Matches the endpoints of contexts with the addresses of changed members, and with addresses on the command line."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from raftctl.errors import CtlError
 
 
 def follow_members(context: str, before: Observation, after: Observation) -> None:
-    """Store the addresses of the members after a change in a context.
+    """Update a context with the addresses that the members have after a change.
 
     Raises:
-        CtlError: `config`, the file cannot be changed.
+        CtlError: `config` if the configuration file cannot be changed.
     """
     from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
@@ -27,7 +27,7 @@ def follow_members(context: str, before: Observation, after: Observation) -> Non
 
 
 def context_with(settings: Settings) -> str | None:
-    """Return a context with credentials that has an endpoint of `--endpoint`, if those were left out."""
+    """Return a context that has credentials and one of the `--endpoint` URLs, if the command was given no credentials."""
     flags = settings.flags
     if flags.endpoint and not (flags.context or flags.cert or flags.token_file):
         with suppress(CtlError):
@@ -41,9 +41,10 @@ def context_with(settings: Settings) -> str | None:
 
 
 def _following(entry: ContextEntry, before: Observation, after: Observation) -> ContextEntry:
-    """Return a context without the addresses that members had before a change, and with those that they got.
+    """Return the context with the members' new addresses in place of the addresses that they had before a change.
 
-    Other endpoints stay, such as a balancer. A context that names no member directly gains none.
+    Other endpoints stay, such as a balancer. A context that names no member directly gets no member
+    addresses.
     """
     old, new = before.membership.nodes, after.membership.nodes
     changed = [node for node in old if node not in new or old[node].management != new[node].management]

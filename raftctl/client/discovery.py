@@ -1,23 +1,23 @@
 """Finds the nodes of a cluster, their URLs, and the leader.
 
-raftctl is given a few endpoints, and must report on every member. The simple way, to ask one endpoint
-for the members and then ask each member, fails when it matters: that endpoint may be dead, removed,
-empty or of another cluster; it may be a balancer in front of members that cannot be reached directly;
-and one silent node would hold up every command for a whole timeout.
+raftctl is given a few endpoints, and must report on every member. The simple way, to ask one endpoint for the
+members and then ask each member, fails when it matters: that endpoint may be dead, removed, empty or of
+another cluster; it may be a balancer in front of members that cannot be reached directly; and one
+unresponsive node would hold up every command for a whole timeout.
 
 So `Discovery.observe` polls in rounds:
 
-1. All endpoints are asked in parallel, with a short timeout. Each reply may name members, which are
-   asked at once (`_ask_each`). If nothing answers, this machine may be the slow one, so the round is
-   repeated with the full timeout.
+1. All endpoints are asked in parallel, with a short timeout. Each reply may name members, which are asked at
+   once (`_ask_each`). If nothing answers, this machine may itself be slow, so the round is repeated with the
+   full timeout.
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
-   (`_of_one_cluster`). If that changes which cluster is meant, the poll starts again.
-3. If no member answers at its own URL, the endpoints may be balancers. Each is asked repeatedly until
-   it has led to every member (`_through_balancers`).
-4. If the leader that the others name is silent, the others are asked again, because an election may
-   have ended meanwhile.
-5. The leader and the nodes that the command acts on get the full timeout. Only they can turn a slow
-   reply into a wrong decision.
+   (`_of_one_cluster`). If that changes the expected cluster, the poll starts again.
+3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
+   until it has led to every member (`_through_balancers`).
+4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
+   may have ended meanwhile.
+5. The leader and the nodes that the command acts on get the full timeout. Only for these nodes can a slow
+   reply lead to a wrong decision.
 
 The result has one row for each member, whether it answered or not. Later requests use the URLs of the
 last poll, and follow a redirect only to an address that an endpoint or a membership has named.
@@ -52,38 +52,39 @@ _STATUS: Final = "/v1/status"
 
 
 class Discovery:
-    """URLs and leader by the last poll. Not thread-safe."""
+    """The URLs of the nodes, and the leader, according to the last poll. Not thread-safe."""
 
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity) -> None:
         self._http = http
         self.identity = identity
         http.cluster = identity.id
         self.strangers: dict[str, CtlError] = {}
-        """Why nothing may be sent to some URLs, by the last polls: their nodes belong to another
-        cluster.
-        """
+        """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.as_asked(endpoint.rstrip("/")) for endpoint in endpoints]
         self._inventory = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
         self.urls: dict[int, str] = {}
         self._homes: dict[int, str] = {}
-        """The members' own URLs; in `urls` a node may stand under an endpoint that led to it."""
+        """The members' own URLs. `urls` may instead list a node under an endpoint that led to the node."""
         self._is_at: dict[tuple[int, str], bool] = {}
         self.balancers: set[str] = set()
         """Endpoints at which several nodes have answered."""
         self._closed: dict[str, CtlError] = {}
-        """Why own URLs do not answer whose nodes answer through a balancer. They are not polled again."""
+        """The error at each member URL that does not answer although the member answers through a balancer.
+
+        These URLs are not polled again.
+        """
         self._leader: int | None = None
         self._surveyed = self._has_old_nodes = False
         self.known = EndpointHistory(self.endpoints)
         """Which endpoints answer, for requests that any node can serve."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        """Poll all endpoints, and as soon as one answers, the members that are no endpoint.
+        """Poll all endpoints and, as soon as an endpoint answers, the members that are not endpoints.
 
-        One silent node of several delays the result only briefly, and becomes a row with an error.
-        The whole request timeout is used if no node answers (perhaps this machine is busy), for the
-        leader that the others name, and for the nodes in `full_timeout_for`: a slow node must not
-        be mistaken for one that is gone.
+        One unresponsive node among several delays the result only briefly, and becomes a row with an error. A
+        slow node must not be mistaken for a dead node, so the full request timeout is used in three cases: if
+        no node answers (this machine may be busy), for the leader that the other nodes name, and for the
+        nodes in `full_timeout_for`.
         """
         fully_for_all = full_timeout_for is ALL_NODES
         answers = self._ask_each(self._http.full_timeout_s if fully_for_all else self._http.poll_timeout_s)
@@ -105,7 +106,9 @@ class Discovery:
                 [url for url in known if url not in via], self._http.poll_timeout_s
             )  # by now another node may lead
             same = {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
-            answers = self._of_one_cluster(answers | same)  # if a balancer chose another node, the first would be lost
+            # `same` omits replies from a different node behind a balancer, which would replace the first node's
+            # reply.
+            answers = self._of_one_cluster(answers | same)
         names = {url: node_id for url, node_id in homes.items() if node_id not in found}
         if self.may_wait:
             leader = _silent_leader(answers, members)
@@ -123,8 +126,10 @@ class Discovery:
         return observed
 
     def _through_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
-        """Look behind the endpoints for members, if none answers at its own URL. Put their answers
-        under those URLs, and return the endpoint that stands for each.
+        """Search behind the endpoints for members, if no member answers at its own URL.
+
+        Each answer that is found is stored in `answers` under the member's own URL. The result maps that URL
+        to the endpoint that led to the member.
         """
         self._ask_for_informed_node(answers)
         homes = _ids_by_url(_members(answers.values()))
@@ -153,8 +158,9 @@ class Discovery:
         return via
 
     def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
-        """If no node that answered knows a leader, look behind the endpoints for one that does: a
-        balancer may also lead to blank and removed nodes, which do not know the members.
+        """If no node that answered knows a leader, search behind the endpoints for a node that knows one.
+
+        A balancer may also lead to blank and removed nodes, which do not know the members.
         """
         statuses = _statuses(answers)
         if any(one.leader is not None and not one.stopped for one in statuses.values()):
@@ -181,9 +187,7 @@ class Discovery:
             answers |= self._ask_all(unasked if search.tries else [], self._http.poll_timeout_s)
 
     def may_hide_nodes(self) -> bool:
-        """Poll again, if an endpoint may be a balancer; return whether one leads to nodes that it is
-        not the own URL of.
-        """
+        """Poll again if an endpoint may be a balancer. Return whether an endpoint that answers is not a member's own URL."""
         if (self._surveyed and not self.balancers) or not self.known.answered or not self._http.has_time:
             return False
         self.observe()
@@ -194,8 +198,8 @@ class Discovery:
         return self._leader if url in self.balancers else None
 
     def _of_one_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
-        """Return the answers with an error for each node of another cluster. What only such a node
-        names is left out.
+        """Return the answers, with an error for each node of another cluster. Members that only such a node
+        names are left out.
         """
         self._learn(_statuses(answers))
         whole = _reject_foreign(answers, self.identity.meant)
@@ -207,19 +211,18 @@ class Discovery:
         return {url: answer for url, answer in whole.items() if url not in self.strangers or url in named}
 
     def _learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
-        """Take note of the cluster that the endpoints belong to."""
+        """Record the cluster that the endpoints belong to."""
         self.identity.learn({url: statuses[url] for url in self.endpoints if url in statuses}, is_sure=is_sure)
         self._http.cluster = self.identity.id
 
     def learn_cluster(self) -> None:
-        """Find out which cluster a request without a poll before it is meant for: what most
-        endpoints say.
+        """Determine the cluster for a request that no poll precedes. The cluster that most endpoints report is chosen.
 
-        Once one has answered, the others are not awaited for long; what too few reported is not
-        remembered.
+        Once one endpoint has answered, the other endpoints get only a short time. The cluster is not
+        remembered if too few endpoints reported it.
 
         Raises:
-            CtlError: They belong to different clusters.
+            CtlError: The endpoints belong to different clusters.
         """
         if self.identity.must_be_learned(len(self.endpoints)):
 
@@ -246,11 +249,11 @@ class Discovery:
         self.identity.check_is_one()
 
     def stranger(self, url: str, livez: Reply | None = None) -> CtlError | None:
-        """Return why nothing may be sent to a node: it belongs to another cluster. Thread-safe.
+        """Return an error if the node belongs to another cluster, so that nothing is sent to the node. Thread-safe.
 
         Args:
-            livez: its reply to a probe, which names the cluster; nodes of 0.1.0 name it in their
-                status only.
+            livez: The node's reply to a probe, which names the cluster. Nodes of 0.1.0 name the cluster only
+                in their status.
         """
         if not self.identity.id:
             return None
@@ -271,9 +274,8 @@ class Discovery:
     def _ask_each(self, within_s: float) -> dict[str, Answer]:
         """Return the replies of endpoints and members, in that order.
 
-        A member that answered at an endpoint with another name is not awaited at its own address.
-        Nodes are left out that were polled only because of a membership that turned out to be old
-        or of another cluster.
+        A member that answered at an endpoint with another name is not awaited at its own address. A node is
+        left out if only an outdated membership, or the membership of another cluster, names it.
         """
 
         def ask(url: str) -> Reply | CtlError:
@@ -304,7 +306,7 @@ class Discovery:
 
     @property
     def may_wait(self) -> bool:
-        """Whether a node that was silent for `poll_timeout_s` can be given more time."""
+        """Whether a node that did not answer within `poll_timeout_s` can be given more time."""
         return self._http.has_longer_timeout and self._http.has_time
 
     def _ask_all(self, urls: Sequence[str], within_s: float) -> dict[str, Answer]:
@@ -326,8 +328,10 @@ class Discovery:
             return error
 
     def _answer(self, reply: Reply | CtlError, url: str) -> Answer:
-        """Return the status in a reply. The members' URLs are those that requests go to; `raw` has
-        them as the node says them.
+        """Return the status in a reply, and the raw document.
+
+        In the status, the members' URLs are the URLs that requests go to. The raw document has the URLs as
+        the node sent them.
         """
         if isinstance(reply, CtlError):
             return reply, None
@@ -367,10 +371,10 @@ class Discovery:
         return self._leader
 
     def leader_of(self, reply: Reply, replying_url: str) -> str:
-        """Return the URL of the leader that a 421 names, if it belongs to the cluster.
+        """Return the URL of the leader that a 421 names, if that leader belongs to the cluster.
 
-        If the URL is not known yet, the node that sent the reply is asked for its membership, and
-        only then all nodes.
+        If the URL is not known yet, the node that sent the reply is asked for its membership, and only then
+        are all nodes polled.
         """
         problem = problem_of(reply)
         leader = problem.leader if problem is not None else None
@@ -404,7 +408,7 @@ class Discovery:
         return self._own_url(node, url)
 
     def url_to_change(self, node: int) -> str:
-        """As `url_of`, for a change that no other node may carry out."""
+        """Return the URL of a node, as `url_of` does, for a change that no other node may carry out."""
         url = self.url_of(node)
         if self._has_old_nodes and url != self._homes.get(node):
             check_is_safe(self._http, node, url, is_balancer=url in self.balancers)
@@ -429,7 +433,7 @@ def _statuses(answers: Mapping[str, Answer]) -> dict[str, NodeStatus]:
 
 
 def _reject_foreign(answers: Mapping[str, Answer], meant: tuple[str, str] | None) -> dict[str, Answer]:
-    """Replace the status of each node that is not of this cluster by the error that says so."""
+    """Replace the status of each node of another cluster with an error that says so."""
     wrong = misplaced(_statuses(answers), meant)
     return {url: (wrong[url], None) if url in wrong else answer for url, answer in answers.items()}
 
@@ -452,7 +456,7 @@ def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]
 
 
 def _members(answers: Iterable[Answer]) -> dict[int, Address]:
-    """Return the members of the latest membership; that of a leader takes precedence."""
+    """Return the members of the latest membership. A leader's membership takes precedence."""
     statuses = [status for status, _raw in answers if not isinstance(status, CtlError)]
     ordered = sorted(statuses, key=lambda status: (status.leads, status.membership.order))
     return dict(ordered[-1].membership.nodes) if ordered else {}
@@ -475,12 +479,12 @@ def _reports(
 ) -> list[NodeReport]:
     """Return one row per node, members first.
 
-    A row without an id is an endpoint that is no member's address and is silent, or that answers
+    A row has no id if its endpoint is not a member's address and does not answer, or if the endpoint answers
     with the id of another node.
 
     Args:
-        names: the member id by URL.
-        via: the balancer through which the answer of a URL came.
+        names: The member id by URL.
+        via: The balancer through which the answer of a URL came.
     """
     rows: dict[int, NodeReport] = {}
     nameless: list[NodeReport] = []

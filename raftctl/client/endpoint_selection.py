@@ -1,8 +1,8 @@
 """Chooses one of several endpoints that can all serve a request: the first that answers a probe.
 
-A hanging node then does not delay the request. A probe is quick, and its failure leaves no doubt
-whether something was changed.
-Source: RFC 8305 (happy eyeballs: the second endpoint is tried while the first is still silent).
+A hanging node then does not delay the request. A probe is quick, and a failed probe has certainly changed
+nothing.
+Source: RFC 8305 (happy eyeballs: the second endpoint is tried while the first has not answered yet).
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ asked.
 
 
 class EndpointHistory:
-    """Which endpoints answered so far. `order`: the order of use; one that did not answer moves to
-    the end.
+    """Records which endpoints have answered so far.
+
+    `order` is the order in which the endpoints are tried. An endpoint that does not answer moves to the end.
     """
 
     def __init__(self, endpoints: Sequence[str]) -> None:
@@ -47,11 +48,12 @@ class EndpointHistory:
 class EndpointSelector:
     """Yields the endpoints for one request, each once.
 
-    The first is probed alone; after a moment of silence, all are probed in parallel. Endpoints that
-    have answered before are not probed, nor is a single endpoint, as there is no choice.
+    The first endpoint is probed alone. If it does not answer in a moment, all endpoints are probed in
+    parallel. Endpoints that have answered before are not probed, nor is a single endpoint, as there is no
+    choice.
 
     Args:
-        probe: returns why a node does not answer; called on other threads.
+        probe: Returns why a node does not answer; called on other threads.
     """
 
     def __init__(self, urls: Sequence[str], known: EndpointHistory, probe: Callable[[str], CtlError | None]) -> None:
@@ -65,7 +67,7 @@ class EndpointSelector:
         self._is_needed = len(known.order) > 1
 
     def next(self) -> str | None:
-        """Return the next endpoint; None: all were tried or are silent."""
+        """Return the next endpoint, or None if every endpoint was tried or does not answer."""
         while self._left:
             ready = [url for url in self._left if not self._is_needed or url in self._known.answered]
             if ready and (self._at_all or ready[0] == self._left[0]):
@@ -86,7 +88,7 @@ class EndpointSelector:
         """Make sure that this endpoint answers.
 
         Raises:
-            CtlError: `unreachable`; another one may be tried.
+            CtlError: `unreachable` if the endpoint does not answer. The caller may then try another endpoint.
         """
         if self._is_needed and url not in self._known.answered and url not in self.silent:
             self._probe([url])
@@ -101,7 +103,7 @@ class EndpointSelector:
         self._asking.add(fresh)
 
     def _await_probe(self, within_s: float | None) -> bool:
-        """Wait for the result of a probe; False: there was none within that time."""
+        """Wait for the result of a probe. Return False if no result arrived within `within_s`."""
         came = self._asking.next(within_s)
         if came is None:
             return False

@@ -1,7 +1,7 @@
 """Follows the events of all nodes: one thread per node fills a common queue.
 
-A lost connection is an event too, and so is its return. Afterwards the node sends the missed events
-that it still has.
+A lost connection is an event too, and so is a reconnection. After a reconnection, the node sends the missed
+events that it still has.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ connection.
 """
 RETRY_S: Final = 1.0
 FIRST_EVENT_S: Final = 5.0
-"""A stream begins with the status, so a longer silence is reported."""
+"""A stream begins with the node's status. If the status does not arrive within this time, that is reported."""
 _QUEUED_MAX: Final = 10_000
 _REFUSALS: Final = ("unauthorized", "forbidden")
 _REVOKED: Final = "if the token or certificate was revoked, start again with a valid one"
 
 
 class Event(msgspec.Struct, frozen=True):
-    """An event of a node; `data` as the node sent it."""
+    """An event of a node. `data` is as the node sent it."""
 
     node: int
     kind: str
@@ -66,7 +66,7 @@ class Watch:
         self._closed = threading.Event()
 
     def close(self) -> None:
-        """Stop. A thread that waits for a node ends with the program."""
+        """Stop following the nodes. A thread that is still waiting for a node ends with the program."""
         self._closed.set()
 
     def listen_to(self, node: int) -> None:
@@ -94,10 +94,10 @@ class Watch:
             self._closed.wait(RETRY_S)
 
     def events(self, deadline: float | None) -> Iterator[Event]:
-        """Yield events until `deadline` (monotonic clock; None: forever).
+        """Yield events until `deadline` on the monotonic clock, or forever if `deadline` is None.
 
         Raises:
-            CtlError: `unauthorized`, `forbidden`: a node refuses access, and no other one is connected.
+            CtlError: `unauthorized` or `forbidden` if a node refuses access and no other node is connected.
         """
         while True:
             try:
@@ -110,8 +110,10 @@ class Watch:
             yield from self._events(node, received)
 
     def _events(self, node: int, received: RawEvent | CtlError | str | None) -> Iterator[Event]:
-        """Yield the events for an item of the queue: an event, a refusal, why the stream has
-        ended, or None when the first event is due.
+        """Yield the events for an item of the queue.
+
+        An item is an event, a refusal, the reason why the stream has ended, or None when the first event is
+        due.
         """
         if received is None:
             if node in self._heard:

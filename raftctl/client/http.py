@@ -35,14 +35,12 @@ from raftctl.text import printable
 
 _OURS: Final = {"user-agent": "raftctl", "accept": "application/json"}
 _PROBE: Final = "/livez"
-"""Answers everybody: a token need not travel there."""
+"""The path of a probe. It needs no authentication, so no token has to be sent there."""
 _POLLS: Final = ("/v1/status", _PROBE)
 REASON_CHARACTERS_MAX: Final = 500
-"""Percent-encoded it must fit into the headers."""
+"""The length limit of a reason, which must still fit into the headers when it is percent-encoded."""
 _ENOUGH_S: Final = 0.1
-"""Less time than this proves nothing: connecting and asking are two round trips, perhaps on a busy
-machine.
-"""
+"""A timeout shorter than this proves nothing: connecting and asking take two round trips, perhaps on a busy machine."""
 
 
 class NoTimeLeftError(CtlError):
@@ -53,11 +51,12 @@ class NoTimeLeftError(CtlError):
 
 
 class Http:
-    """`read_only`: for `--dry-run`; anything but a GET is a bug and is not sent.
+    """Sends the HTTP requests of one command.
 
-    `poll_timeout_s`: timeout of a status poll of several nodes; None: that of any request.
-    `has_longer_timeout`: a request gets more time than a poll. `deadline`: no request starts or
-    lasts beyond it.
+    `read_only` is set for `--dry-run`: any request but a GET is then a bug, and is not sent. `poll_timeout_s`
+    is the timeout of a status poll of several nodes; with None, polls use the request timeout.
+    `has_longer_timeout` says whether a request gets more time than a poll. No request starts or lasts beyond
+    `deadline`.
     """
 
     def __init__(
@@ -79,18 +78,18 @@ class Http:
         self._token = token
         self._tls = tls
         self._stamps: object = None
-        """Of the certificates in use."""
+        """The stamps of the certificate files in use, by which a replaced file is detected."""
         self._read_only = read_only
         self._verbose = verbose
         self._changes = changes or UnconfirmedChanges()
         self._transport = Transport(direct=tls.direct)
         self.always_tls = tls.always
         self.cluster = ""
-        """Id of the cluster that requests are for: another one refuses them. Polls ask any node."""
+        """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
     @property
     def poll_timeout_s(self) -> float:
-        """Timeout of a status poll: at most half of the time left, as something else follows."""
+        """The timeout of a status poll. It is at most half of the time left, because another request follows the poll."""
         return min(self._poll_timeout_s, self._deadline.left_s / 2)
 
     @property
@@ -117,13 +116,13 @@ class Http:
         body.
 
         Args:
-            wait_s: how long the node may hold back its reply, in addition to the timeout.
-            within_s: replaces the request timeout.
+            wait_s: How long the node may hold back its reply, in addition to the timeout.
+            within_s: Replaces the request timeout.
 
         Raises:
-            CtlError: `unreachable` (it never arrived, or it was a GET), `reply_lost` (it may have been
-                carried out), `out_of_time` (the deadline has passed, and it was not sent).
-            NoTimeLeftError: As `unreachable`, of a GET.
+            CtlError: `unreachable` if the request never arrived or was a GET; `reply_lost` if the request may
+                have been carried out; `out_of_time` if the deadline has passed and the request was not sent.
+            NoTimeLeftError: A GET had too little time. The error code is `unreachable`.
         """
         url = self.as_asked(url)
         if self._read_only and method != "GET":
@@ -155,9 +154,7 @@ class Http:
 
     @contextmanager
     def _shown(self, method: str, url: str) -> Iterator[list[str]]:
-        """Print the request with --verbose, however it ends. The caller appends the outcome to the
-        list.
-        """
+        """Print the request with --verbose, whatever its outcome. The caller appends the outcome to the yielded list."""
         begun = time.monotonic()
         seen: list[str] = []
         try:
@@ -179,7 +176,7 @@ class Http:
         return all_headers
 
     def _audit_headers(self, url: str) -> dict[str, str]:
-        """Return what the node writes into its audit log besides the change."""
+        """Return the headers that the node writes into its audit log together with the change."""
         changes = self._changes
         fields = {
             "reason": changes.reason,
@@ -195,10 +192,11 @@ class Http:
         """Yield the body of an endless stream as it arrives. Thread-safe.
 
         Args:
-            silent_s: the stream has failed if nothing arrives for this time.
+            silent_s: The stream has failed if nothing arrives for this time.
 
         Raises:
-            CtlError: `unreachable`, `unauthorized`, `forbidden`.
+            CtlError: `unreachable` if the stream fails; `unauthorized` or `forbidden` if the node denies
+                access.
         """
         url = self.as_asked(url)
         tls = None if is_plain(url) else self._context
@@ -209,14 +207,14 @@ class Http:
             seen.append("the stream ended, after")
 
     def close(self) -> None:
-        """Close the kept connections."""
+        """Close the pooled connections."""
         self._transport.close()
 
     def check_tls(self) -> None:
         """Load the certificates, before anything is sent.
 
         Raises:
-            CtlError: `config`.
+            CtlError: `config` if a TLS file cannot be used.
         """
         _ = self._context
 
@@ -226,7 +224,7 @@ class Http:
         return context_of(self._tls)
 
     def as_asked(self, url: str) -> str:
-        """Return a URL as requests use it: with TLS if this client speaks nothing else."""
+        """Return a URL as requests use it: with `https` if this client always uses TLS."""
         return f"https{url[4:]}" if self.always_tls and is_plain(url) else url
 
     @contextmanager
@@ -245,10 +243,10 @@ class Http:
             raise _translated(error, method, url, cut_by) from error
 
     def _reload_changed_files(self) -> None:
-        """A long command can outlive a certificate or a CA."""
+        """Reload the TLS files if they have changed, because a long command can outlive a certificate or a CA."""
         stamps = stamps_of(self._tls)
         if stamps != self._stamps:
-            with suppress(CtlError):  # they are being copied
+            with suppress(CtlError):  # the new files may be only partly copied
                 self._context = context_of(self._tls)
                 self._stamps = stamps
 
@@ -283,7 +281,7 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
 
 
 def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
-    """Return the error for nodes that all failed to answer. `silent`: reason and hint of each."""
+    """Return the error for the case that no node answers. `silent` has the reason and the hint for each node."""
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
     hint: Hint = Advice("are the nodes running? see", check_with)
     if Advice(ENDPOINT_HINT) in hints:

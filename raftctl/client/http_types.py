@@ -16,8 +16,8 @@ class Tls(msgspec.Struct, frozen=True):
     """How to connect over TLS.
 
     Args:
-        always: every node is asked over TLS, whatever its URL in the membership says.
-        direct: no proxy is used. gRPC uses none, so neither do the other requests to etcd.
+        always: Every node is asked over TLS, whatever its URL in the membership says.
+        direct: No proxy is used. gRPC uses no proxy, so the other requests to etcd use none either.
     """
 
     cacert: Path | None = None
@@ -31,7 +31,7 @@ NO_TLS_FILES: Final = Tls()
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """`headers` have lower-case names."""
+    """An HTTP response. The names in `headers` are in lower case."""
 
     status: int
     headers: Mapping[str, str]

@@ -1,9 +1,9 @@
 """The interface between raftctl and a cluster.
 
-`ClusterClient` is what both engines have, and `Session.client` returns it. `HttpClusterClient` adds what only
-raft_engine has (`Session.engine`), as `EtcdClient` adds what only etcd has (`Session.etcd`). The packages
-above know no URL paths. Each method returns the reply or raises `CtlError`. If the reply to a change is
-lost, the error has `outcome_unknown`.
+`ClusterClient` has the calls that both engines support (`Session.client`). `HttpClusterClient` adds the calls
+of raft_engine (`Session.engine`), and `EtcdClient` adds the calls of etcd (`Session.etcd`). The packages
+above know no URL paths. Each method returns the reply or raises `CtlError`. If the reply to a change is lost,
+the error has `outcome_unknown`.
 Source: docs/http-api.md.
 """
 
@@ -27,21 +27,22 @@ from raftctl.errors import CtlError
 
 
 class ClusterClient(Protocol):
-    """`node` is an id of the last observation. Methods without it address the present leader.
+    """The calls that both engines support.
 
-    `wait_s`: how long the node may wait for the effect before it answers `observed: false`.
+    `node` is a node id from the last observation. Methods without `node` address the present leader. `wait_s`
+    is how long the node may wait for the effect before it answers `observed: false`.
     """
 
     @property
     def cluster(self) -> str:
-        """Name of the cluster that was addressed; empty: no node had to be polled for it."""
+        """The name of the cluster that was addressed. The name is empty if no node had to be polled."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and the members that they name, in parallel.
 
         Args:
-            full_timeout_for: ids of members that get the whole request timeout, because the next
-                step depends on them. Others get the shorter timeout of a status poll.
+            full_timeout_for: Ids of members that get the whole request timeout, because the next step depends
+                on these members. All other members get the shorter timeout of a status poll.
         """
 
     def status(self, node: int) -> NodeStatus: ...
@@ -55,13 +56,14 @@ class ClusterClient(Protocol):
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
-        """Return the digest of each node, or its error. `at` None: at the present entry of each."""
+        """Return the digest or the error of each node. If `at` is None, each node uses its own present entry."""
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:
         """Return the settings of each node, or its error; nodes of version 0.2.0 report none.
 
         Args:
-            tokens_tag: for an admin; a node with other tokens has the error `precondition_failed`.
+            tokens_tag: Only an admin may pass this tag. A node with different tokens then has the error
+                `precondition_failed`.
         """
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
@@ -73,7 +75,7 @@ class ClusterClient(Protocol):
         """Yield the events of a node after `last_id`, until the stream ends. Thread-safe."""
 
     def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> WriteReply:
-        """`request_id`: a write that is repeated with the same id happens once."""
+        """Write a value. A write that is repeated with the same `request_id` takes effect only once."""
 
     def kv_get(self, key: bytes, *, consistency: str) -> Value: ...
 

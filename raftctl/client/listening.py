@@ -1,4 +1,4 @@
-"""Whether anything listens at an address. Nothing is sent, so it needs no credentials."""
+"""Checks whether anything listens at an address. Nothing is sent, so the check needs no credentials."""
 
 from __future__ import annotations
 

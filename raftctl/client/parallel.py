@@ -18,8 +18,7 @@ AT_ONCE_MAX: Final = 32
 
 
 class ParallelCalls(Generic[T, R]):
-    """Yields results in the order of their arrival. More calls may be added meanwhile, and none has
-    to be awaited.
+    """Yields results in the order of their arrival. More calls may be added meanwhile, and no call has to be awaited.
 
     A single call without a time limit needs no thread. Calls whose result is no longer awaited end
     by themselves or with the program.
@@ -37,7 +36,7 @@ class ParallelCalls(Generic[T, R]):
             self._begin()
 
     def next(self, within_s: float | None = None) -> tuple[T, R] | None:
-        """Return an item and its result; None: no call is left, or none finished within that time.
+        """Return an item and its result. Return None if no call is left, or if no call finished within `within_s`.
 
         An exception of `ask` is raised here.
         """

@@ -17,7 +17,7 @@ def proxy_for(host: str, port: int) -> str | None:
     """Return the URL of the proxy for a server, or None for a direct connection.
 
     Raises:
-        CtlError: config, the variable holds no URL of an HTTP proxy.
+        CtlError: `config` if the variable does not hold the URL of an HTTP proxy.
     """
     proxy = _variable("https_proxy")
     if not proxy or any(_matches(entry, host, port) for entry in _variable("no_proxy").lower().replace(",", " ").split()):
@@ -28,7 +28,8 @@ def proxy_for(host: str, port: int) -> str | None:
         hint = f"write http://HOST:PORT, or add {host} to NO_PROXY"
         if {*login} & {*"/?#"}:
             hint = "in the proxy's user name and password, write # as %23, / as %2F and ? as %3F"
-        raise CtlError("config", "HTTPS_PROXY is not the URL of an HTTP proxy", hint=hint)  # it may hold a password
+        # The message omits the value, which may hold a password.
+        raise CtlError("config", "HTTPS_PROXY is not the URL of an HTTP proxy", hint=hint)
     return f"{scheme}://{rest}"
 
 

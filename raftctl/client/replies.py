@@ -27,7 +27,7 @@ _IN_PLACE_OF_HTTP: Final[Mapping[str, Hint]] = {
 }
 """The hints of these errors name an HTTP request, which does not help a user of raftctl."""
 _CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
-"""Error codes of a node that did nothing; another node may be able to."""
+"""The error codes of a node that did nothing. Another node may be able to serve the request."""
 GAVE_UP: Final = "timed_out"
 """Error code of a read that was not confirmed in time, for example on an isolated node."""
 
@@ -38,7 +38,7 @@ with signals.deferred():
 
 
 def decoded(reply: Reply, kind: type[T], where: str) -> T:
-    """Return the JSON of a successful reply as `kind`; for `bytes` its body as it is."""
+    """Return the JSON of a successful reply as `kind`. If `kind` is `bytes`, return the body unchanged."""
     require_success(reply, where)
     if kind is bytes:
         return cast("T", reply.body)
@@ -79,11 +79,10 @@ def not_an_endpoint(where: str, why: str) -> CtlError:
 
 
 def require_explanation(reply: Reply, method: str, url: str) -> Reply:
-    """Return the reply, unless a change failed without an error document: a proxy may have passed
-    the change on.
+    """Return the reply, unless a change failed without an error document.
 
     Raises:
-        CtlError: `unclear_answer`.
+        CtlError: `unclear_answer` for such a failure, because a proxy may have passed the change on.
     """
     if method == "GET" or reply.status < 500 or code_of(reply):
         return reply
@@ -95,7 +94,8 @@ def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
     """Return a successful reply about a key only if it comes from a management endpoint.
 
     Raises:
-        CtlError: `not_an_endpoint`; after a change `unclear_answer`, as a proxy may have passed it on.
+        CtlError: `not_an_endpoint` for a read; `unclear_answer` for a change, because a proxy may have passed
+            the change on.
     """
     if not 200 <= reply.status < 300 or "x-raft-node" in reply.headers or _reads_as_ours(reply, method, path):
         return reply
@@ -108,7 +108,7 @@ def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
 
 
 def _reads_as_ours(reply: Reply, method: str, path: str) -> bool:
-    """Whether the reply has the form of ours, although a proxy removed the headers."""
+    """Return whether the reply has the form of a node's reply, although a proxy removed the headers."""
     if reply.headers.get("content-type") == _PACKED:
         return True
     if method == "GET" and not path.startswith("/v1/kv?"):
@@ -137,9 +137,7 @@ def problem_of(reply: Reply) -> models.Problem | None:
 
 
 def cluster_id_of(reply: Reply) -> str:
-    """Return the cluster that a status names; empty: none. Thread-safe, as it uses no type of
-    ours.
-    """
+    """Return the cluster id that a status names, or an empty string. Thread-safe, because no msgspec Struct is used."""
     try:
         raw = msgspec.json.decode(reply.body)
     except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -148,7 +146,7 @@ def cluster_id_of(reply: Reply) -> str:
 
 
 def cannot_serve(reply: Reply) -> bool:
-    """Whether the node did nothing, and another one may be able to."""
+    """Return whether the node did nothing, so that another node may serve the request."""
     return reply.status in {409, 503} and code_of(reply) in _CANNOT_SERVE
 
 

@@ -9,15 +9,15 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 SILENT_S: Final = 40.0
-"""A node sends something at least every 15 s. After more than twice that, the connection is
-lost.
+"""A node sends something at least every 15 s. After more than twice that time without data, the connection
+counts as lost.
 """
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Far above the status of a large cluster, which has a few kilobytes."""
+"""The size limit of a line. The limit is far above the status of a large cluster, which has a few kilobytes."""
 
 
 class RawEvent(NamedTuple):
-    """`data` is JSON, not decoded yet."""
+    """One event of a stream. `data` is JSON that is not decoded yet."""
 
     event_id: str
     kind: str

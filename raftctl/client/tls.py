@@ -26,21 +26,22 @@ from raftctl.credentials.renewal import folder_of, in_folder, renewing
 from raftctl.errors import CtlError
 
 _PROBE_TIMEOUT_S: Final = 2.0
-"""For a second connection that only fetches the certificate of a node that is not trusted."""
+"""The timeout of a second connection, which only fetches the certificate of a node that is not trusted."""
 
 
 def context_of(files: Tls) -> ssl.SSLContext:
-    """Return what checks the nodes: the CAs of the system, or those in `cacert` alone.
+    """Return the TLS context that verifies nodes. It trusts only the CAs in `cacert` if given, otherwise the
+    system's CAs.
 
     Raises:
-        CtlError: `config`, a file cannot be used.
+        CtlError: `config` if a TLS file cannot be used.
     """
     with as_config_error():
         return client_context(read_credentials(files.cert, files.key, files.cacert))
 
 
 def stamps_of(files: Tls) -> tuple[Stamp, ...]:
-    """Return what changes when a file is replaced."""
+    """Return a stamp for each TLS file. A stamp changes when its file is replaced."""
     return tuple(map(stamp_of, (files.cert, files.key, files.cacert)))
 
 
@@ -48,11 +49,11 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
     """Return the name, the file and the expiry time of each certificate that is due for renewal.
 
     Args:
-        in_use: The subjects of the CAs that vouch for the nodes. If `cacert` has none of them,
-            the CA in that file that expires last counts.
+        in_use: The subjects of the CAs that vouch for the nodes. If `cacert` has none of these CAs, the CA in
+            that file that expires last is checked.
 
     Raises:
-        CtlError: `config`, a file cannot be used.
+        CtlError: `config` if a TLS file cannot be used.
     """
     with as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
@@ -86,7 +87,7 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
         with contextlib.suppress(NotSentError):
             theirs = presented(url, files, _PROBE_TIMEOUT_S)
     own = None
-    with contextlib.suppress(TlsFileError):  # they were read before, and are being replaced
+    with contextlib.suppress(TlsFileError):  # the files were readable before, so they are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
     why = explain(
         cause,
@@ -103,7 +104,9 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
 
 
 def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls) -> Advice:
-    """Return what to do about a node's certificate that has expired or lacks the host; otherwise nothing."""
+    """Return what to do about a node's certificate that has expired or lacks the host. For other failures the
+    advice is empty.
+    """
     found = re.match(r"node-(\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
     folder = folder_of(files.cacert)
     if theirs is not None and found is not None and theirs.not_after < time.time():
@@ -118,11 +121,10 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
 
 
 def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | None]:
-    """Return the certificate that a server presents, and why it is not trusted. Nothing is sent to
-    it.
+    """Return the certificate that a server presents, and why the certificate is not trusted. No request is sent.
 
     Raises:
-        CtlError: `config`, unreachable.
+        CtlError: `config` if a TLS file cannot be used; `unreachable` if the server cannot be reached.
     """
     context = context_of(files)
     try:
@@ -166,7 +168,8 @@ def presented(url: str, files: Tls, within_s: float) -> Certificate:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if files.cert is not None:
-        with contextlib.suppress(OSError):  # with TLS 1.2 a server may end the handshake of a client without one
+        # With TLS 1.2, a server may end the handshake with a client that has no certificate.
+        with contextlib.suppress(OSError):
             context.load_cert_chain(files.cert, files.key, password="")
     der = Transport(direct=files.direct).certificate_of(url, context, within_s)
     try:

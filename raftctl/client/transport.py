@@ -1,4 +1,4 @@
-"""HTTP requests with httpx, over kept connections, each limited as a whole.
+"""Sends HTTP requests with httpx over pooled connections, with a time limit on each request as a whole.
 
 httpx limits each wait, not the request, and cannot limit name resolution. So a request runs on a
 thread, which the caller abandons at the deadline. httpx is used below its `Client`: a token must
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _KEEP_S: Final = 5.0
-"""How long an idle connection is kept: far less than nodes and proxies keep it."""
+"""How long an idle connection is kept. Nodes and proxies keep idle connections much longer."""
 
 
 class NotSentError(Exception):
@@ -53,7 +53,7 @@ class NoReplyError(Exception):
 
 
 class StatusError(NoReplyError):
-    """A stream was answered with another status than 200."""
+    """The request for a stream was answered with a status other than 200."""
 
     def __init__(self, status: int) -> None:
         super().__init__(f"status {status}")
@@ -73,7 +73,12 @@ def in_background(work: Callable[[], None]) -> None:
 
 
 class Transport:
-    """A pool of connections. Thread-safe. The methods raise NotSentError and NoReplyError."""
+    """A pool of connections. Thread-safe.
+
+    Raises:
+        NotSentError: A request certainly did not arrive.
+        NoReplyError: A request may have arrived, but there was no complete reply.
+    """
 
     def __init__(self, *, direct: bool = False) -> None:
         self.direct = direct
@@ -83,7 +88,7 @@ class Transport:
         weakref.finalize(self, _close_all, self._pools).atexit = False
 
     def close(self) -> None:
-        """Close the kept connections."""
+        """Close the pooled connections."""
         _close_all(self._pools)
 
     def send(
@@ -97,7 +102,7 @@ class Transport:
         timeout_s: float,
         tls: ssl.SSLContext | None,
     ) -> Reply:
-        """Return the reply, whatever its status. `timeout_s` covers everything up to its last byte."""
+        """Return the reply, whatever its status. `timeout_s` covers everything up to the last byte of the reply."""
         exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, timeout_s)
 
         def work() -> Reply:
@@ -154,7 +159,7 @@ def _close_all(pools: Mapping[Any, httpx.HTTPTransport]) -> None:
 
 
 class _Exchange(Generic[T]):
-    """One request. It follows httpx's `trace` events to know whether sending has begun."""
+    """One request. The object follows httpx's `trace` events to know whether sending has begun."""
 
     def __init__(
         self,
@@ -169,7 +174,7 @@ class _Exchange(Generic[T]):
         place = host_and_port(url)
         if place is None:
             raise NotSentError("not the URL of an endpoint")
-        self._transport = transport  # its connections are closed when it is collected
+        self._transport = transport  # keeps the transport alive, as its connections are closed when it is collected
         self._url, self._host = url, place[0]
         self._proxy = None if tls is None or transport.direct else proxy_for(*place)
         self._pool = transport.pool(tls, self._proxy)
@@ -232,11 +237,12 @@ class _Exchange(Generic[T]):
     def _trace(self, event: str, info: dict[str, Any]) -> None:
         if event.endswith("connect_tcp.started"):
             self._has_connected = True
-            with contextlib.suppress(OSError):  # a silent address must leave time for the next
+            with contextlib.suppress(OSError):  # an address that does not answer must leave time for the next address
                 info["timeout"] /= _count_addresses(info["host"], info["port"])
         elif event.endswith("start_tls.complete"):
             connection = info["return_value"].get_extra_info("socket")
-            connection.suppress_ragged_eofs = False  # anybody on the way can cut a reply short
+            # Without close_notify, anyone on the network path could truncate a reply.
+            connection.suppress_ragged_eofs = False
             self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
         elif event.endswith("send_request_headers.started") and info["request"].method == b"CONNECT":
             _bracket_ipv6(info["request"])

@@ -26,14 +26,18 @@ _OPEN: Final = frozenset(
 _BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
 """Requests that leave nothing but raftctl's own records."""
 _TYPED_MAX: Final = 400
-"""Characters. Nodes record 500, which must include the mark."""
+"""The length limit of the command line, in characters. Nodes record 500 characters, which must include the invocation id."""
 
 
 class UnconfirmedChanges:
-    """The changes that one command has sent. `check_with`: the command that shows whether they took
-    effect. `reason`, `run`: the value of `--reason` and the id of the run, for the audit logs of
-    the nodes. `command`: describes the next write of keys, which they do not record otherwise. `typed`: the
-    command line, for every other change.
+    """The changes that one command has sent.
+
+    Attributes:
+        check_with: The command that shows whether the changes took effect.
+        reason: The value of `--reason`, for the audit logs of the nodes.
+        run: The id of the run, for the audit logs.
+        command: Describes the next write of keys. Without it, the nodes do not record such a write.
+        typed: The command line, which is recorded for every other change.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
@@ -49,8 +53,9 @@ class UnconfirmedChanges:
 
     @contextmanager
     def track(self, method: str, url: str) -> Iterator[Callable[[int], None]]:
-        """Track one request. Call the result with the status of the reply. A request that never
-        arrived changes nothing.
+        """Track one request. The caller passes the status of the reply to the yielded function.
+
+        A request that never arrived changes nothing.
         """
         if method == "GET":
             yield lambda _status: None
@@ -58,7 +63,7 @@ class UnconfirmedChanges:
         self._on_change()
         what = f"{method} {url}"
         is_change = not _BOOKKEEPING.search(url)
-        was_open = what in self._open  # a repetition does not settle the first request
+        was_open = what in self._open  # the outcome of a repeated request does not tell the outcome of the first request
 
         def decided() -> None:
             if not was_open:
@@ -86,7 +91,7 @@ class UnconfirmedChanges:
         return f"{self.typed[:_TYPED_MAX]}{MARK}{self._mark}"
 
     def seen(self) -> None:
-        """All changes are known to have taken effect."""
+        """Record that all changes are known to have taken effect."""
         self._open.clear()
 
     def interrupted(self) -> CtlError:

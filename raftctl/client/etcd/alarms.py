@@ -1,6 +1,7 @@
-"""The alarms of etcd. Each member knows those of all, also of members that are silent or removed.
+"""The alarms of etcd.
 
-While there is one, etcd refuses writes.
+Each member knows the alarms of all members, including unreachable and removed members. While any alarm is
+raised, etcd refuses writes.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ _OTHER: Final = ("etcd has raised this alarm", HintStep("etcdctl alarm list"))
 
 
 def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | None, str]:
-    """Return node and code of an alarm. `numbers`: of the current members. No node: etcd cannot
-    tell which member it is, or that member was removed.
+    """Return the node number and the code of an alarm. `numbers` maps the ids of the current members to their numbers.
+
+    The node is None if etcd cannot tell which member the alarm is about, or if that member was removed.
     """
     node = numbers.get(member)
     return node, name if node is not None or not member else LEFTOVER_ALARM
@@ -33,8 +35,9 @@ def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | N
 def alarms_of(
     status: Status, numbers: Mapping[int, int], answering: Container[int], *, include_absent: bool
 ) -> Iterator[Alarm]:
-    """Yield the alarms of the member with this status; with `include_absent` also those of members
-    that are not `answering`.
+    """Yield the alarms of the member with this status.
+
+    With `include_absent`, also yield the alarms of members that are not in `answering`.
     """
     for member, name in status.alarms:
         node, code = code_of(member, name.lower(), numbers)

@@ -1,6 +1,6 @@
-"""gRPC calls to etcd: TLS, users, time limits, and etcd's errors as those of raftctl.
+"""Makes gRPC calls to etcd, with TLS, login and time limits, and turns etcd's errors into `CtlError`.
 
-The only module that imports grpcio.
+This is the only module that imports grpcio.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from raftctl.text import printable
 PORT: Final = 2379
 _TEXT_MAX: Final = 300
 _PLACE: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
-"""What grpcio repeats in its errors."""
+"""Matches the status and address prefixes that grpcio repeats in its error messages."""
 _OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
 _PROBE_TIMEOUT_S: Final = 2.0
@@ -63,8 +63,9 @@ _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("has been compacted", "digest_not_available", "run the command again"),
     ("future revision", "digest_not_available", "run the command again"),
 )
-"""Part of etcd's message, error code, hint. The codes of gRPC alone are ambiguous: etcd reports
-missing rights with three.
+"""Each row has a part of etcd's error message, raftctl's error code, and a hint.
+
+The gRPC status alone is ambiguous: etcd reports missing permissions with three different status codes.
 """
 
 
@@ -76,15 +77,16 @@ class Login:
         self.password = password
         self.token = ""
         self.not_before = 0.0
-        """When it is worth trying to log in again."""
+        """The earliest time at which to try the login again."""
         self.obstacle: tuple[str, str, Hint] | None = None
-        """Why the last login gave no token: error code, what to say of the member, and a hint."""
+        """Why the last login gave no token: an error code, a description of the member's state, and a hint."""
 
 
 class Channels:
-    """One connection for each endpoint; calls may come from several threads.
+    """One connection for each endpoint. Calls may come from several threads.
 
-    Raises: CtlError: config, grpcio is not installed or a file of `tls` cannot be read.
+    Raises:
+        CtlError: `config` if grpcio is not installed, or if a file of `tls` cannot be read.
     """
 
     def __init__(
@@ -104,17 +106,28 @@ class Channels:
             channel.close()
 
     def log_out(self) -> None:
-        """Forget the token. It holds a log index, for which a restored cluster would wait instead of refusing it."""
+        """Forget the token.
+
+        A token contains a log index. A restored cluster would wait for that index instead of refusing the
+        token.
+        """
         if self._login is not None:
             self._login.token = ""
 
     def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
-        """Return the reply to a call that changes nothing. Raises: CtlError."""
+        """Return the reply to a call that changes nothing.
+
+        Raises:
+            CtlError: The call failed.
+        """
         return self._call(url, method, request, within_s, is_change=False)
 
     def change(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
-        """Return the reply to a change. Raises: CtlError: `outcome_unknown` if it may have been
-        carried out.
+        """Return the reply to a change.
+
+        Raises:
+            CtlError: The call failed. The error has `outcome_unknown` if the change may have been carried
+                out.
         """
         with self._changes.track("POST", f"{url} {method}") as answered:
             reply = self._call(url, method, request, within_s, is_change=True)
@@ -122,7 +135,11 @@ class Channels:
             return reply
 
     def stream(self, url: str, method: str, *, within_s: float) -> Iterator[bytes]:
-        """Yield the messages of a streamed reply. Raises: CtlError: it broke off."""
+        """Yield the messages of a streamed reply.
+
+        Raises:
+            CtlError: The stream broke off.
+        """
         call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
         try:
             yield from call(b"", timeout=self._limit_s(url, within_s), metadata=self._metadata(url))
@@ -130,10 +147,10 @@ class Channels:
             raise self._error(error, url, within_s, is_change=False) from None
 
     def metrics(self, url: str, within_s: float) -> Metrics | None:
-        """Return the metrics of a member; None if its client URL does not serve them.
+        """Return the metrics of a member, or None if the member's client URL does not serve metrics.
 
         Raises:
-            CtlError: the member has not replied.
+            CtlError: The member has not replied.
         """
         reply = self._http.send("GET", f"{url}/metrics", within_s=within_s)
         found = metrics_of(reply.body.decode("utf-8", "replace"), time.time())
@@ -176,9 +193,10 @@ class Channels:
         return (("token", login.token),) if login.token else ()
 
     def _log_in(self, login: Login, url: str) -> None:
-        """Get a token, which all members know. Another member is asked if this one is a learner or
-        down. Without a leader no client can log in, but many versions report their status without a
-        login.
+        """Get a token, which is valid on all members.
+
+        If the member at `url` is a learner or is down, another member is asked. Without a leader no client
+        can log in, but many versions of etcd report their status without a login.
         """
         has_met_learner = False
         for place in dict.fromkeys((url, *self._open)):
@@ -293,8 +311,12 @@ class Channels:
 
 
 def _grpc() -> Any:
-    """Return the module grpc. Raises: CtlError: config, it is not installed."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines are no part of our output
+    """Import and return the module `grpc`.
+
+    Raises:
+        CtlError: `config` if grpcio is not installed.
+    """
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # grpcio's log lines must not appear in our output
     try:
         import grpc  # noqa: PLC0415
     except ImportError as error:

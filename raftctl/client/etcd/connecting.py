@@ -33,8 +33,11 @@ def connect(
     """Return the client.
 
     Args:
-        needs_quota: ask members before etcd 3.6 for their quota, which is in their metrics.
-    Raises: CtlError: config.
+        needs_quota: Whether to read the quota of members before etcd 3.6, which report it only in their
+            metrics.
+
+    Raises:
+        CtlError: `config` if the settings cannot be used.
     """
     login = Login(settings.user, settings.password) if settings.user is not None else None
     channels = Channels(tls=tls, login=login, deadline=deadline, changes=changes, verbose=settings.flags.verbose)
@@ -53,15 +56,17 @@ def connect(
 
 
 def _with_port(url: str) -> str:
-    """Return `url` with the port of etcd, if it has none."""
+    """Return `url`, with etcd's default port if the URL has no port."""
     scheme, _, rest = url.partition("://")
     host = rest.partition("/")[0]
     return f"{scheme}://{host}" if ":" in host.rpartition("]")[2] else f"{scheme}://{host}:{PORT}"
 
 
 def _keep(context: str, new: Mapping[str, int]) -> None:
-    """Write the numbers of members into the context. Where the file cannot be written, they are the
-    same the next time unless the members change."""
+    """Write the numbers of new members into the context.
+
+    If the file cannot be written, the next command computes the same numbers, unless the members change.
+    """
     from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
     def numbered(entry: ContextEntry) -> ContextEntry:

@@ -1,8 +1,9 @@
-"""Which etcd cluster a command is meant for, and where its members were last seen.
+"""Decides which etcd cluster a command is for, and remembers where the members were last seen.
 
-The id of a cluster is no proof of identity. etcd derives it from the initial members, so a first member that
-starts empty, and a cluster that etcdutl has restored, have the old id. Their revision has gone back,
-however. So the highest revision is remembered too, and the members of before are kept while it is missing.
+The id of a cluster is no proof of identity, because etcd derives the id from the initial members. An initial
+member that starts empty has the old id, and so has a cluster that etcdutl has restored. But in both cases the
+revision has gone back. So the highest revision is remembered too, and the earlier members are remembered
+until the cluster has that revision again.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from raftctl.advice import Advice, Command, Hint
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 
 _REMEMBER_EVERY_S: Final = 10.0
-"""A command that polls does not write the file for each new revision."""
+"""The shortest interval between writes of the file, so that a polling command does not write for each new revision."""
 
 
 class Identity:
     """The id of a cluster and the client URLs of its members.
 
     Args:
-        context: The context for which they are remembered beyond this process, if any.
+        context: The context for which the id and the URLs are remembered beyond this process, if any.
         named: The id that the context names.
     """
 
@@ -41,7 +42,9 @@ class Identity:
         """Whether this process, or the run that it continues, has worked with the cluster."""
 
     def meant_among(self, ids: Sequence[str]) -> str:
-        """Return the known id, else the most frequent one. That of a majority is kept."""
+        """Return the known cluster id, or else the most frequent of `ids`. An id that a majority reports
+        becomes the known id.
+        """
         if self.id or not ids:
             return self.id
         most, count = Counter(ids).most_common(1)[0]
@@ -51,19 +54,20 @@ class Identity:
 
     @property
     def known(self) -> KnownCluster:
-        """What was last seen of the cluster; no members if it was never seen."""
+        """What was last seen of the cluster. The value has no members if the cluster was never seen."""
         return self._known if self._known is not None and self._known.id == self.id else KnownCluster(self.id, "", {})
 
     def learn(
         self, nodes: Mapping[str, int], peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool
     ) -> int:
-        """Take note of a poll. Return the revision from which the cluster has gone back; 0 if it has not.
+        """Record a poll. Return the revision from which the cluster has gone back, or 0 if the cluster has
+        not gone back.
 
         Args:
             nodes: The node number at each client URL.
             peers: The peer URLs of each voter.
-            revision: The highest one of the members that answer.
-            is_latest: Whether a leader shows that there is no higher one.
+            revision: The highest revision of the members that answer.
+            is_latest: Whether a leader shows that there is no higher revision.
         """
         if not self.id:
             return 0
@@ -85,12 +89,12 @@ class Identity:
         return known.revision if known.went_back else 0
 
     def resume(self, cluster_id: str, urls: Iterable[str]) -> None:
-        """Add the members from the journal of a run, unless another cluster is meant."""
+        """Add the members from the journal of a run, unless the command is for a different cluster."""
         if self.id in {"", cluster_id}:
             self.id, self.urls, self.is_in_use = cluster_id, (*self.urls, *urls), True
 
     def follow(self, cluster_id: str, urls: Iterable[str]) -> None:
-        """Mean the cluster that has taken the place of the known one."""
+        """Switch to the cluster that has replaced the known cluster."""
         self.id, self.urls, self.is_in_use = cluster_id, tuple(urls), True
 
     @property

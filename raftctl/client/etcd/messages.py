@@ -13,11 +13,11 @@ import msgspec
 from raftctl.client.etcd.protobuf import blobs, decode, number, texts
 
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
-"""Without a member: etcd cannot tell which one it is."""
+"""Matches an alarm in a status. The member id is missing if etcd cannot tell which member the alarm is about."""
 
 
 class Header(msgspec.Struct, frozen=True):
-    """`member`: the id of the member that replied."""
+    """The header of a reply. `member` is the id of the member that replied."""
 
     cluster: int = 0
     member: int = 0
@@ -25,7 +25,7 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """`name` is empty until the member has started."""
+    """A member of etcd. `name` is empty until the member has started."""
 
     id: int
     name: str = ""
@@ -35,7 +35,7 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where a member that has started runs. `old_id` is its id in hexadecimal, before a run changes it."""
+    """Where a started member runs. `old_id` is the member's id in hexadecimal, before a run changes the id."""
 
     name: str
     old_id: str
@@ -48,8 +48,11 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """`alarms`: member id and name of each. `quota_bytes`: 0 before etcd 3.6, which does not send
-    it.
+    """The status of a member.
+
+    Attributes:
+        alarms: The member id and the name of each alarm.
+        quota_bytes: The quota of the database. It is 0 before etcd 3.6, which does not send the quota.
     """
 
     header: Header
@@ -103,7 +106,7 @@ def _member(data: bytes) -> Member:
 
 
 def hash_of(reply: bytes) -> str:
-    """Return the hash with the revision of the last compaction; hashes are comparable if that is equal."""
+    """Return the hash together with the revision of the last compaction. Hashes are comparable if that revision is equal."""
     fields = decode(reply)
     compacted = number(fields, 3)
-    return f"{number(fields, 2):08x}-{0 if compacted >> 63 else compacted}"  # -1: there was none
+    return f"{number(fields, 2):08x}-{0 if compacted >> 63 else compacted}"  # -1 means that there was no compaction

@@ -1,7 +1,7 @@
 """Numbers the members of etcd, which have names and random ids.
 
-A number stays with the name, so that a rebuilt member keeps it. Numbers are kept in the context;
-without one, names are numbered in alphabetical order.
+A number stays with the name, so that a rebuilt member keeps it. Numbers are kept in the context; without a
+context, names are numbered in alphabetical order.
 """
 
 from __future__ import annotations
@@ -12,15 +12,18 @@ from raftctl.client.etcd.messages import Member
 
 
 class Numbering:
-    """`keep` is called with the names that got a number."""
+    """Assigns numbers to the names of members. `keep` is called with the names that got a number."""
 
     def __init__(self, known: Mapping[str, int], keep: Callable[[Mapping[str, int]], None]) -> None:
         self._known = dict(known)
         self._keep = keep
 
     def of(self, members: Iterable[Member]) -> dict[int, int]:
-        """Return the number of each member id. One that never started has no name yet: it has the
-        next free number, which its name gets later."""
+        """Return the number of each member id.
+
+        A member that has never started has no name yet. It gets the next free number, which its name inherits
+        later.
+        """
         members = sorted(members, key=lambda member: (not member.name, member.name, member.id))
         new: dict[str, int] = {}
         numbers: dict[int, int] = {}

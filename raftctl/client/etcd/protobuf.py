@@ -47,7 +47,11 @@ def _varint(value: int) -> bytes:
 
 
 def decode(data: bytes) -> Fields:
-    """Return the fields of a message. Raises: ValueError: it is none, or is cut short."""
+    """Return the fields of a message.
+
+    Raises:
+        ValueError: The data is not a protobuf message, or is truncated.
+    """
     fields: Fields = {}
     at = 0
     while at < len(data):
@@ -82,7 +86,11 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def number(fields: Fields, field: int) -> int:
-    """Return a number; 0 if it was not sent. Raises: ValueError: it is no number."""
+    """Return the number in a field, or 0 if the field was not sent.
+
+    Raises:
+        ValueError: The field is not a number.
+    """
     value = fields.get(field, [0])[-1]
     if not isinstance(value, int):
         raise ValueError(f"field {field} of a protobuf message is not a number")  # noqa: TRY004 (damaged input, not a wrong call)
@@ -90,7 +98,11 @@ def number(fields: Fields, field: int) -> int:
 
 
 def blobs(fields: Fields, field: int) -> list[bytes]:
-    """Return the bytes of a repeated field. Raises: ValueError: one is a number."""
+    """Return the bytes of a repeated field.
+
+    Raises:
+        ValueError: A value of the field is a number.
+    """
     values = [value for value in fields.get(field, []) if isinstance(value, bytes)]
     if len(values) != len(fields.get(field, [])):
         raise ValueError(f"field {field} of a protobuf message is a number")

@@ -1,9 +1,9 @@
 """Records which cluster has answered at which URL, for as long as a restore is unfinished.
 
 A restore must know whether the old cluster has come back at any time, not only whether it is back now.
-It may be another command that sees this, such as `status` or a refused `runs resume`, and those write no
-journal. So each unfinished restore has a file in the state directory, and every command of this machine
-adds to these files the answers that it gets.
+Another command may be the one that sees the old cluster, such as `status` or a refused `runs resume`, and
+such commands write no journal. So each unfinished restore has a file in the state directory, and every
+command of this machine appends the answers that it gets to these files.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def seen(run_id: str) -> set[tuple[str, str]]:
     """Return each cluster id that has answered, with the URL. The first call for a run starts the recording.
 
     Raises:
-        CtlError: config, the state directory cannot be written.
+        CtlError: `config` if the state directory cannot be written.
     """
     path = _directory() / run_id
     try:

@@ -22,10 +22,10 @@ _PREFIX: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _EVERY_KEY: Final = b"\0"
-"""As a key the first one; as the end of a range, no end."""
+"""As the start of a range, this value is the first key. As the end of a range, it means that the range has no end."""
 _PAGE_KEYS_MIN: Final = 8
 _PAGE_KEYS_MAX: Final = 500
-"""As in kubectl's lists."""
+"""The page size that kubectl uses for its lists."""
 _PAGE_BYTES: Final = 4 << 20
 _ESTIMATING_S: Final = 2.0
 
@@ -33,8 +33,8 @@ _ESTIMATING_S: Final = 2.0
 def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsage]:
     """Return the prefixes, the largest first.
 
-    All values are read for as long as `read_for_s`. After that each prefix is counted, and its size
-    estimated from one page. Keys that this does not reach in 2 s are counted under the prefix "".
+    All values are read for as long as `read_for_s`. After that each prefix is counted, and its size estimated
+    from one page. Keys that the counting does not reach in 2 s are counted under the prefix "".
 
     Args:
         ask: Sends a range request, and returns the reply.
@@ -85,6 +85,6 @@ def _prefix_of(key: bytes) -> bytes:
 
 
 def _after(prefix: bytes) -> bytes:
-    """Return the first key after all those with this prefix."""
+    """Return the first key that sorts after all keys with this prefix."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else _EVERY_KEY
