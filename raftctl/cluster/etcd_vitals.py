@@ -11,8 +11,11 @@ LEFTOVER_ALARM: Final = "leftover"
 
 
 class PrefixUsage(msgspec.Struct, frozen=True):
-    """The current keys with one prefix. `size_bytes`: of keys and values; None: none was read.
-    `exact`: all were read; otherwise the size is estimated from the first ones.
+    """The current keys with one prefix.
+
+    Attributes:
+        size_bytes: The size of the keys and values, or None if no value was read.
+        exact: Whether all values were read. Otherwise the size is estimated from the first values.
     """
 
     prefix: str
@@ -22,7 +25,7 @@ class PrefixUsage(msgspec.Struct, frozen=True):
 
 
 class Metrics(msgspec.Struct, frozen=True, kw_only=True):
-    """What a member has measured since it started. None: not reported, or too few samples."""
+    """What a member has measured since it started. A value is None if it is not reported, or has too few samples."""
 
     quota_bytes: int = 0
     uptime_s: float | None = None
@@ -32,8 +35,12 @@ class Metrics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CertificateInUse(msgspec.Struct, frozen=True):
-    """`use`: `server` or `peer` for one that a member presents at the URL in `where`; `client` or
-    `authority` for a file of raftctl's. `not_after`: RFC 3339, empty if it could not be read.
+    """A certificate that a member or raftctl uses.
+
+    Attributes:
+        use: `server` or `peer` for a certificate that a member presents at the URL in `where`; `client` or
+            `authority` for one of raftctl's own files.
+        not_after: The expiry time (RFC 3339); empty if the time could not be read.
     """
 
     node: int | None
@@ -45,17 +52,26 @@ class CertificateInUse(msgspec.Struct, frozen=True):
 
 
 class PeerUrl(msgspec.Struct, frozen=True):
-    """The URL at which a member is registered. `is_open`: whether it accepts a connection from this machine."""
+    """The peer URL with which a member is registered. `is_open` says whether the URL accepts connections from
+    this machine.
+    """
 
     url: str
     is_open: bool
 
 
 class Vitals(msgspec.Struct, frozen=True, kw_only=True):
-    """`usage`: the largest first; `usage_error`: why it is unknown. `metrics`: by node, of the
-    members that serve them; `metrics_error`: why one has sent none. `peer_urls`: by node, of the members
-    that answer. `own_options`: those in the static pod of this machine, if the context names it.
-    `differing`: during the alarm `corrupt`, the one member whose hash differs from those of all others.
+    """The additional data that `doctor` gathers about etcd.
+
+    Attributes:
+        usage: The usage by prefix, the largest first.
+        usage_error: Why the usage is unknown.
+        metrics: The metrics of each member that serves them, by node.
+        metrics_error: Why a member has sent no metrics.
+        peer_urls: The peer URL of each member that answers, by node.
+        own_options: The options in this machine's static pod, if the context names its manifest.
+        differing: During the alarm `corrupt`, the one member whose hash differs from the hashes of all other
+            members.
     """
 
     usage: list[PrefixUsage] = []

@@ -1,9 +1,8 @@
-"""Which nodes answer, but are not those of the cluster that is observed: of another cluster, or
-with the id of another node.
+"""Finds nodes that answer but do not belong to the observed cluster.
 
-They come from a wrong endpoint, a wrong name in node.toml, or a node.toml that was copied to
-another machine. Such a node is no member, whatever it reports: its status must neither hide the one
-of a member nor count for it.
+Such a node belongs to another cluster, or has the id of another node. The cause is a wrong endpoint, a wrong
+name in node.toml, or a node.toml that was copied to another machine. The node is not a member, whatever it
+reports: its status must neither hide a member's status nor count as a member's status.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ AWAY = "stop the node, correct its settings and move its data directory away"
 
 
 class SupersededError(CtlError):
-    """A node of a cluster that another one has replaced."""
+    """The error for a node whose cluster was replaced by another cluster."""
 
 
 def misplaced(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None = None) -> dict[str, CtlError]:
     """Return why the node at a URL is not counted, with the remedy as hint.
 
     Args:
-        statuses: by URL, the endpoints in the order in which they are configured.
-        meant: name and id of the cluster, if they are known; the name may be empty.
+        statuses: The status at each URL, with the endpoints in their configured order.
+        meant: The name and the id of the expected cluster, if they are known. The name may be empty.
     """
     found = _of_other_clusters(statuses, meant)
     return found | _with_the_id_of_another({url: status for url, status in statuses.items() if url not in found})
@@ -68,11 +67,10 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
 
 
 def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> Advice:
-    """Return what to do about a node of another cluster. Its data may be the only copy, unless it
-    has none.
+    """Return what to do about a node of another cluster. If the node has data, that data may be the only copy.
 
     Args:
-        cluster_id: Of the expected cluster; None: none of its nodes answers.
+        cluster_id: The id of the expected cluster, or None if no node of that cluster answers.
     """
     drop = f"otherwise remove {url} from the context"
     if not status.membership.configs:
@@ -96,9 +94,7 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
 
 
 def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
-    """Return the nodes of formed clusters. Those of a replaced cluster count only if no other node
-    answers.
-    """
+    """Return the nodes of formed clusters. Nodes of a replaced cluster count only if no other node answers."""
     formed = {url: status for url, status in statuses.items() if status.cluster_id}
     return {url: status for url, status in formed.items() if not status.is_superseded} or formed
 
@@ -108,7 +104,9 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
     homes = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
 
     def rank(url: str) -> tuple[bool, bool]:
-        """The member itself comes first: its incarnation is known, or it answers at its address."""
+        """Return a sort key that puts the real member first: its incarnation is known, or it answers at the
+        member's address.
+        """
         return not _is_member(membership, statuses[url]), homes.get(url) != statuses[url].node_id
 
     found: dict[str, CtlError] = {}
@@ -131,7 +129,7 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
 
 
 def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:
-    """Return the latest membership; that of a leader takes precedence."""
+    """Return the latest membership. A leader's membership takes precedence."""
     latest = max(statuses.values(), key=lambda status: (status.leads, status.term, status.membership.order), default=None)
     return latest.membership if latest is not None else Membership()
 

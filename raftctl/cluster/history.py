@@ -1,12 +1,12 @@
 """The history of a cluster: the audit logs of its nodes, merged into one list.
 
-Every node records the elections and changes of members that it sees; the leader's line is preferred,
-as it has the cause and the exact time. These are ordered by term and index, whatever the clocks
-say. An operator's action is recorded by the node that carried it out, and is placed by its time.
-Every event has the time that was recorded; `clock_conflicts` says where those times contradict each other.
+Every node records the elections and changes of members that it sees; the leader's line is preferred, as it
+has the cause and the exact time. These events are ordered by term and index, whatever the clocks say. An
+operator's action is recorded by the node that carried it out, and is placed by its time. Every event has the
+time that was recorded; `clock_conflicts` says where those times contradict each other.
 
-raftctl sends the typed command with each request, followed by a mark that is the same for all
-requests of that command, so that they become one event.
+raftctl sends the typed command with each request, followed by an invocation id that is the same for all
+requests of that command, so that the requests become one event.
 Source: docs/security.md (the audit log).
 """
 
@@ -25,10 +25,10 @@ from raftctl.text import are, listed, node_list
 
 KINDS: Final = ("election", "members", "action", "start")
 MARK: Final = " # "
-"""Stands between a typed command and the mark of its invocation."""
+"""Separates a typed command from the id of its invocation."""
 _AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
 _ON_ONE_NODE: Final = ("/snapshot", "/purge-log", "/runtime-config")
-"""The requests whose command may leave open at which nodes it acts."""
+"""The requests whose command line may not say on which nodes the command acts."""
 _CAUSES: Final = {
     "first": "the cluster was formed",
     "transfer": "node {} handed over",
@@ -51,7 +51,7 @@ _UNSHOWN: Final = frozenset({"expect", "expect_life", "expect_engine_run", "conf
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """A line of an audit log, as far as it is used."""
+    """The fields of an audit log line that raftctl uses."""
 
     at: str
     node: int
@@ -86,11 +86,16 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
-    """One event. `at`: by the clock of a node. `node`: the leader, or the node that acted.
+    """One event of the history.
 
-    `cause`: of an election. `reason`: given by the operator. `outcome`: of an action: `done`,
-    `accepted`, `unfinished`, or the code of its error. `command`: of a step of a run, the command
-    that was typed.
+    Attributes:
+        at: The time, by the clock of a node.
+        node: The leader, or the node that acted.
+        cause: The cause of an election.
+        reason: The reason that the operator gave.
+        outcome: The outcome of an action: `done`, `accepted`, `unfinished`, or the code of the action's
+            error.
+        command: For a step of a run, the command that was typed.
     """
 
     at: str
@@ -129,7 +134,7 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     ends = {line.id: line for line in lines if line.event == "end"}
     actions = [(line, ends.get(line.id)) for line in lines if line.event == "begin"]
     changes = [(begin, end) for begin, end in actions if end is not None and end.status < 300]
-    # an election is asked for at one node and may be won by another, so its reply is the link
+    # An election is requested at one node and may be won by another, so the term in the reply links the two.
     by_term = {
         end.effective.get("term"): begin
         for begin, end in reversed(changes)
@@ -164,8 +169,10 @@ def _agreed(lines: Sequence[_Line]) -> list[_Line]:
 
 
 def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s: float) -> list[ClockConflict]:
-    """Return where time goes backwards: in the log of one node, from one leader's record to the next,
-    and from a leader's record to that of a follower. A follower may record an event late, which is no conflict.
+    """Return the places at which time goes backwards.
+
+    Times are compared within the log of one node, from one leader's record to the next leader's record, and
+    from a leader's record to a follower's record. A follower may record an event late, which is no conflict.
     """
     own = [list(_readable(log)) for log in logs]
     seen = [line for log in own for line in log if line.event in _AGREED]
@@ -196,13 +203,15 @@ def _time(event: Event) -> str:
 
 def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:
     for raw in log:
-        with suppress(msgspec.ValidationError):  # of a later version, or edited
+        with suppress(msgspec.ValidationError):  # the line comes from a later version, or was edited
             yield msgspec.convert(raw, _Line)
 
 
 def _by(event: Event, asked: _Line | None) -> Event:
-    """Return the event with the operator who asked for it. The name of a token is verified; that of
-    the user is what raftctl said.
+    """Return the event with the operator who asked for it.
+
+    The name of a token is preferred, because the node has verified it. The user name is only what raftctl
+    reported.
     """
     if asked is None:
         return event
@@ -239,7 +248,7 @@ def _is_noise(begin: _Line, end: _Line | None) -> bool:
 
 
 def _action(requests: Sequence[tuple[_Line, _Line | None]]) -> Event:
-    """Return the event of one command. Of a request that was repeated, the last outcome counts."""
+    """Return the event of one command. If a request was repeated, its last outcome counts."""
     first = requests[0][0]
     served = [(begin, end) for begin, end in requests if end is None or end.code != "not_leader"] or requests
     outcomes = {(begin.path, begin.node): _outcome(end) for begin, end in served}
@@ -266,7 +275,7 @@ def _request(begin: _Line) -> str:
 
 
 def _plain(value: object) -> str:
-    """Return a simple value of a request as text; nothing for a nested one."""
+    """Return a simple value of a request as text. A nested value gives an empty string."""
     if isinstance(value, list):
         return ",".join(map(str, value))
     return "" if isinstance(value, dict) else str(value).lower() if isinstance(value, bool) else str(value)

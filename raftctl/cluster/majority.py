@@ -4,10 +4,10 @@ from __future__ import annotations
 
 
 def majority(voters: int) -> int:
-    """Return how many of so many voters form a quorum."""
+    """Return the size of a quorum for this number of voters."""
     return voters // 2 + 1
 
 
 def in_every_majority(voters: int) -> int:
-    """Return the size of the smallest group of voters of which every quorum includes one."""
+    """Return the smallest number of voters such that every quorum includes at least one of them."""
     return voters - majority(voters) + 1

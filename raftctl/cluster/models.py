@@ -1,4 +1,4 @@
-"""The replies of the management endpoint, as far as raftctl uses them.
+"""The replies of the management endpoint, with the fields that raftctl uses.
 
 Missing fields get a default. Unknown fields stay in the raw document, which `-o json` shows. The
 types of the engine are not imported, because the two programs may have different versions.
@@ -31,7 +31,7 @@ class LogId(msgspec.Struct, frozen=True, order=True):
 
     @property
     def as_argument(self) -> str:
-        """The form that `raft-engine` reads, and that JSON has."""
+        """The log id in the form that `raft-engine` reads and that JSON shows."""
         return f"T{self.term}-N{self.node_id}.{self.index}"
 
 
@@ -70,8 +70,9 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def order(self) -> LogId:
-        """The key by which the newest of a cluster's memberships is found. An index alone would
-        prefer a change that a deposed leader never committed.
+        """The sort key that finds the newest membership of a cluster.
+
+        An index alone would prefer a change that a deposed leader never committed.
         """
         return self.log_id or BEFORE_LOG
 
@@ -107,7 +108,7 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def condition(self) -> str:
-        """Its lag while entries flow, else why they do not, as the text that follows `is`."""
+        """The node's lag while entries are replicated, otherwise why they are not. The text follows the word `is`."""
         return self.behind if self.state == Flow.REPLICATE else replication_state(self.state)
 
 
@@ -133,9 +134,7 @@ class RuntimeConfig(msgspec.Struct, frozen=True):
 
 
 class EngineRun(msgspec.Struct, frozen=True):
-    """One run of a node's engine: incarnation, start of its process, start of the engine within
-    that process.
-    """
+    """One run of a node's engine, identified by the incarnation, the start of the process and the start of the engine."""
 
     incarnation: str
     boot_count: int
@@ -149,7 +148,7 @@ class KeyValueCounts(msgspec.Struct, frozen=True):
 
 
 class Certificate(msgspec.Struct, frozen=True):
-    """Times are RFC 3339."""
+    """A certificate as a node reports it. Times are in RFC 3339."""
 
     names: tuple[str, ...] = ()
     subject: str = ""
@@ -159,16 +158,21 @@ class Certificate(msgspec.Struct, frozen=True):
 
 
 class TlsFailure(Hinted, frozen=True):
-    """Why a node cannot connect to another one."""
+    """Why a node cannot connect to another node."""
 
     reason: str = ""
     detail: str = ""
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """`intermediates` and `authority` vouch for `certificate` (version 0.2.0 reports neither).
-    `peers`: the certificates that other nodes presented; `links`: whether the connection to each of
-    them uses TLS; `failures`: to which of them none is possible.
+    """The TLS state of a node.
+
+    `intermediates` and `authority` vouch for `certificate`. Version 0.2.0 reports neither field.
+
+    Attributes:
+        peers: The certificates that other nodes presented.
+        links: Whether the connection to each other node uses TLS.
+        failures: The nodes to which no connection is possible, with the reason.
     """
 
     mode: str = ""
@@ -183,8 +187,12 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What only a member of etcd reports. `revision`: the last change of its data. `quota_bytes`
-    None: not reported. `downgrade_to`: the target version of a downgrade in progress.
+    """The part of a status that only a member of etcd reports.
+
+    Attributes:
+        revision: The revision of the last change to the member's data.
+        quota_bytes: None if the quota is not reported.
+        downgrade_to: The target version of a downgrade in progress.
     """
 
     name: str = ""
@@ -260,12 +268,14 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def is_older_copy(self) -> bool:
-        """Peers refuse it: they know a later run of it than the one its directory goes on from."""
+        """Whether the node's data directory is an older copy. Peers refuse the node, because they know a
+        later boot of it.
+        """
         return any(alarm.code == "older_copy" for alarm in self.alarms)
 
     @property
     def is_superseded(self) -> bool:
-        """Another cluster has replaced the one that it belongs to."""
+        """Whether another cluster has replaced the node's cluster."""
         return any(alarm.code == "superseded" for alarm in self.alarms)
 
     @property
@@ -275,12 +285,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def directory_gone(self) -> bool:
-        """Its data directory was moved or removed while it ran."""
+        """Whether the node's data directory was moved or removed while the node ran."""
         return self.fatal_code == "directory_gone"
 
     @property
     def is_damaged(self) -> bool:
-        """It has found damage in its store, and sends its data to nobody."""
+        """Whether the node has found damage in its store, and so sends its data to no other node."""
         return any(alarm.code == "state_damaged" for alarm in self.alarms)
 
     @property
@@ -294,7 +304,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
 
 def index_of(log_id: LogId | None) -> int:
-    """0: before the log."""
+    """Return the index of a log id. None, the position before the first entry, has the index 0."""
     return 0 if log_id is None else log_id.index
 
 
@@ -318,16 +328,16 @@ class BarrierReply(msgspec.Struct, frozen=True):
 
 
 class BackupReply(msgspec.Struct, frozen=True):
-    """`observed` false: it is still being made."""
+    """The reply to a request for a backup. `observed` is false while the node is still making the backup."""
 
     id: str
     observed: bool = False
 
 
 class BackupPart(msgspec.Struct, frozen=True):
-    """Some bytes of a backup; size and checksum are those of the whole.
+    """A range of bytes of a backup. The size and the checksum describe the whole backup.
 
-    While the node is still making it, `sha256` is None and the size is an estimate.
+    While the node is still making the backup, `sha256` is None and the size is an estimate.
     """
 
     data: bytes
@@ -336,14 +346,14 @@ class BackupPart(msgspec.Struct, frozen=True):
 
 
 class NewClusterReply(msgspec.Struct, frozen=True):
-    """`cluster_id` None: the node waits for the rest of the backup."""
+    """The reply to an uploaded part of a backup. `cluster_id` is None while the node waits for further parts."""
 
     received_bytes: int = 0
     cluster_id: str | None = None
 
 
 class Client(msgspec.Struct, frozen=True):
-    """A line of a tokens file, without its hash. `certificate`: its DNS name; None: a bearer token."""
+    """A line of a tokens file, without its hash. `certificate` is a certificate's DNS name, or None for a bearer token."""
 
     role: str
     name: str
@@ -358,7 +368,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """`program`: the version of the state machine; empty on etcd and before 0.4.0."""
+    """The digest of a node. `program` is the version of the state machine, and is empty on etcd and before 0.4.0."""
 
     index: int
     digest: str
@@ -366,7 +376,7 @@ class DigestReply(msgspec.Struct, frozen=True):
     program: str = ""
 
     def is_comparable(self, other: DigestReply) -> bool:
-        """Return whether different digests would mean different data, and not another program."""
+        """Return whether different digests would mean different data, and not merely different programs."""
         return self.program == other.program or not (self.program and other.program)
 
 
@@ -375,13 +385,13 @@ class WipeReply(msgspec.Struct, frozen=True):
 
 
 class RestoreReply(msgspec.Struct, frozen=True):
-    """Where the data that was replaced is kept."""
+    """The reply to the undo of a wipe. It says where the node keeps the data that the undo replaced."""
 
     set_aside_to: str
 
 
 class Retired(msgspec.Struct, frozen=True):
-    """A directory with retired data. `kept`: why it must not be removed; None: it may."""
+    """A directory with retired data. `kept` says why the directory must not be removed, and is None if it may be removed."""
 
     name: str
     size_bytes: int = 0
@@ -394,7 +404,7 @@ class RetiredList(msgspec.Struct, frozen=True):
 
 
 class AuditLines(msgspec.Struct, frozen=True):
-    """The last lines of a node's audit log, oldest first. `complete`: it has no older ones."""
+    """The last lines of a node's audit log, oldest first. `complete` is true if the log has no older lines."""
 
     items: tuple[dict[str, object], ...]
     complete: bool = True
@@ -414,7 +424,7 @@ class Value(msgspec.Struct, frozen=True):
 
 
 class Item(msgspec.Struct, frozen=True):
-    """`key_base64`: the bytes of a key that is not UTF-8; `key` then only resembles it."""
+    """One item of a list. If the key is not UTF-8, `key_base64` has its bytes, and `key` is only an approximation."""
 
     key: str
     value_base64: bytes
@@ -433,13 +443,14 @@ class ItemList(msgspec.Struct, frozen=True):
 
     @property
     def after(self) -> bytes | None:
-        """The last key, where the next page begins; None: there is none."""
+        """The last key, after which the next page begins, or None if there is no next page."""
         return self.next.encode() if self.next is not None and self.next_base64 is None else self.next_base64
 
 
 class KeyPage(msgspec.Struct, frozen=True):
-    """A part of a list, with `rows` (key, value, revision), `keys` or a `count`, as was asked for.
-    `next`: the key to continue after; None: there are no more.
+    """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
+
+    `next` is the key after which to continue, or None if there are no more keys.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
@@ -454,7 +465,7 @@ class ProblemLeader(msgspec.Struct, frozen=True):
 
 
 class Problem(Hinted, frozen=True, kw_only=True):
-    """An error reply (RFC 9457), as far as it is used."""
+    """The fields of an error reply (RFC 9457) that raftctl uses."""
 
     title: str = ""
     status: int = 0
@@ -472,7 +483,7 @@ class Problem(Hinted, frozen=True, kw_only=True):
 
 
 class Expect(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the plan relies on. The node refuses the change if it no longer holds."""
+    """The condition that the plan relies on. The node refuses the change if the condition no longer holds."""
 
     term: int | None = None
     leader: int | None = None

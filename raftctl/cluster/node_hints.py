@@ -1,4 +1,6 @@
-"""Turns the steps of a node's hint into advice, so that its commands are aimed and checked like those of raftctl.
+"""Turns the steps of a node's hint into advice.
+
+The hint's commands then get the cluster's options, and are checked like raftctl's own advice.
 
 Arguments are quoted when they are printed. A command from a node is never automatic.
 """

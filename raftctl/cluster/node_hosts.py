@@ -12,7 +12,9 @@ from raftctl.text import node_list, printable
 
 
 def host_of(observed: Observation, node: NodeReport) -> str:
-    """Return the host that the membership has for a node; for any other, that of its endpoint."""
+    """Return the host that the membership has for a node. For a node that is not a member, return the host of
+    its endpoint.
+    """
     member = observed.membership.nodes.get(node.node_id or 0)
     place = host_and_port(member.management if member is not None and member.management else node.management)
     return place[0] if place is not None else ""
@@ -26,7 +28,7 @@ def node_at(typed: str, observed: Observation) -> int:
     """Return the id of the node at a host. The host may have a port, or be the first part of a name.
 
     Raises:
-        CtlError: `usage`, no node is there, or several are.
+        CtlError: `usage` if the host has no node, or has several nodes.
     """
     wanted = typed.lower().rpartition("://")[2].rstrip("/")
     found = set()

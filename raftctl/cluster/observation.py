@@ -1,12 +1,12 @@
 """One poll of all nodes: a row for every endpoint and member, whether it answers or not, and quorum
 arithmetic.
 
-raftctl sees the cluster from outside. A node that does not answer raftctl may be dead, or only its
-endpoint may be blocked while it replicates as usual. Counting such a node as up would let an operator
-stop the last voter that a quorum needs; calling it down would send the operator to a recovery that
-loses writes. So there are two questions. Rules that guard an action ask `is_up` and `Quorum.reached`,
-which count only what raftctl has seen. Statements about the cluster ask `Quorum.is_lost` and
-`doubt_of_lost_quorum`, which also hear the leader and its followers as witnesses.
+raftctl sees the cluster from outside. A node that does not answer raftctl may be dead, or only its endpoint
+may be blocked while it replicates as usual. Counting such a node as up would let an operator stop the last
+voter that a quorum needs. Calling the node down would send the operator to a recovery that loses writes. So
+there are two questions. Rules that guard an action ask `is_up` and `Quorum.reached`, which count only what
+raftctl has seen. Statements about the cluster ask `Quorum.is_lost` and `doubt_of_lost_quorum`, which also use
+what the leader and its followers report.
 
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
 Source: docs/concepts.md (which nodes count as up).
@@ -29,16 +29,17 @@ from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
 
 ALL_NODES: Final[Container[int]] = range(1 << 64)
-"""Every node id, and 0 for an endpoint without a known id. For a poll whose result may refuse an
-action.
+"""Contains every node id, and 0 for an endpoint without a known id.
+
+Pass this value as `full_timeout_for` if the result of the poll may refuse an action.
 """
 
 
 NO_TIME: Final = "no_time"
-"""Error code of a node that was not polled in time: nothing is known of it."""
+"""The error code of a node that was not polled in time. Nothing is known about such a node."""
 
 SUPERSEDED: Final = "superseded"
-"""Error code of a node that answers, but whose cluster was replaced by another one."""
+"""The error code of a node that answers, but whose cluster was replaced by another cluster."""
 
 MISPLACED: Final = frozenset({"other_cluster", "duplicate_id", SUPERSEDED})
 """Error codes of nodes that answer, but are not of this cluster, or have the id of another node."""
@@ -57,7 +58,12 @@ class Absence(enum.StrEnum):
 
 
 class NodeError(msgspec.Struct, frozen=True):
-    """`hint`: what to do, if that is known. `cause`: why a request failed, without its URL."""
+    """Why a node has no status.
+
+    Attributes:
+        hint: What to do, if that is known.
+        cause: Why a request failed, without the request's URL.
+    """
 
     code: str
     detail: str
@@ -66,8 +72,9 @@ class NodeError(msgspec.Struct, frozen=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One row. `node_id` is None for an endpoint that did not report its id; `status` or `error` is
-    None. `name`: of a member of etcd.
+    """One row of a poll. Either `status` or `error` is None.
+
+    `node_id` is None for an endpoint that did not report its id. Only members of etcd have a `name`.
     """
 
     node_id: int | None
@@ -85,12 +92,12 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_misplaced(self) -> bool:
-        """Whether a node answers that is not the one of this row."""
+        """Whether a different node answers in place of the node of this row."""
         return self.error is not None and self.error.code in MISPLACED
 
     @property
     def is_superseded(self) -> bool:
-        """Whether a node answers whose cluster was replaced by another one."""
+        """Whether the answering node belongs to a cluster that was replaced."""
         return self.error is not None and self.error.code == SUPERSEDED
 
     @property
@@ -107,8 +114,12 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Quorum(msgspec.Struct, frozen=True):
-    """`tolerance`: how many more voters may fail before writes stop. `unknown`: voters that were
-    not polled in time. `heard`: voters that do not answer raftctl, but have just answered the leader.
+    """The state of the quorum in one poll.
+
+    Attributes:
+        tolerance: How many more voters may fail before writes stop.
+        unknown: The voters that were not polled in time.
+        heard: The voters that do not answer raftctl, but have just answered the leader.
     """
 
     voters: int
@@ -129,15 +140,17 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """No quorum, even if every voter that was not polled is up."""
+        """Whether there is no quorum, even if every voter that was not polled is up."""
         return self.voters > 0 and self.reachable + self.heard + self.unknown < self.needed
 
 
 class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """The replies of one poll. What follows from them for the whole cluster is computed once.
+    """The replies of one poll. Each conclusion about the whole cluster is computed only once.
 
-    `balancers`: the endpoints that have led to more than one node. `went_back_from`: a revision of etcd
-    that was seen before, and whose data the members that answer do not have; 0 if there is none.
+    Attributes:
+        balancers: The endpoints that have led to more than one node.
+        went_back_from: A revision of etcd that was seen before, and whose data the answering members lack.
+            The value is 0 if there is no such revision.
     """
 
     nodes: tuple[NodeReport, ...]
@@ -151,17 +164,19 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def has_other_cluster(self) -> bool:
-        """Whether a node of another cluster answers. It may be the right one, so none is to be formed."""
+        """Whether a node of another cluster answers. That cluster may be the right one, so no new cluster
+        should be formed.
+        """
         return any(node.error is not None and node.error.code in {"other_cluster", SUPERSEDED} for node in self.nodes)
 
     @property
     def knows_members(self) -> bool:
-        """Whether a leader says who the members are; without one, any endpoint may be a member."""
+        """Whether a leader reports the members. Without a leader, any endpoint may be a member."""
         return self.leader is not None
 
     @property
     def of_members(self) -> list[NodeStatus]:
-        """The statuses of members; of all nodes while the members are not known."""
+        """The statuses of the members. While the members are not known, the statuses of all nodes."""
         return [status for status in self.statuses if not self.knows_members or status.node_id in self.membership.members]
 
     @property
@@ -171,7 +186,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def lasting_id(self) -> str:
-        """The id by which runs are found; none on etcd, where a run may be a restore, which changes it."""
+        """The cluster id by which runs are found. It is empty on etcd, where a run may be a restore that changes the id."""
         return "" if self.is_etcd else self.cluster_id
 
     @property
@@ -180,9 +195,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def leader(self) -> NodeStatus | None:
-        """The leader of the latest term. A deposed leader that does not know it yet does not
-        count.
-        """
+        """The leader of the latest term. A leader that has not yet noticed that it was deposed does not count."""
         leaders = [status for status in self.statuses if status.leads]
         leader = max(leaders, key=lambda status: status.term, default=None)
         if leader is None:
@@ -192,15 +205,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def _silent_leader(self) -> int | None:
-        """The node that is followed in the latest term, if it does not answer. A follower forgets its
-        leader after an election timeout, so it has just failed, or only its endpoint is out of reach.
+        """The node that followers name as leader in the latest term, if that node does not answer.
+
+        A follower forgets its leader after an election timeout. So the leader has just failed, or only the
+        leader's endpoint is unreachable.
         """
         followed = {status.leader for status in self.statuses if status.state == State.FOLLOWER and status.term == self.term}
         return next((node_id for node_id in followed if node_id is not None and self.status(node_id) is None), None)
 
     @property
     def doubt_of_lost_leader(self) -> str:
-        """Why a quorum may have a leader although none answers; empty if nothing suggests it."""
+        """Why a quorum may have a leader although no leader answers. The text is empty if nothing suggests a leader."""
         if self.leader is not None or self._silent_leader is None or not self.quorum.reached or self.quorum.unknown:
             return ""
         return f"the others follow node {self._silent_leader}, which does not answer"
@@ -208,7 +223,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def doubt_of_lost_quorum(self) -> str:
         """Why writes may be possible although too few voters answer; empty if nothing suggests it."""
-        if self.quorum.is_lost and self.is_etcd and self.leader is not None:  # which resigns soon after it lost its quorum
+        # etcd's leader resigns soon after it loses its quorum.
+        if self.quorum.is_lost and self.is_etcd and self.leader is not None:
             return f"node {self.leader.node_id} still leads, so writes may be possible"
         if self._silent_leader is None or not self.quorum.is_lost:
             return ""
@@ -216,7 +232,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def view(self) -> NodeStatus | None:
-        """The node whose membership is used: the leader, else the node with the latest one."""
+        """The node whose membership is used: the leader, otherwise the node with the latest membership."""
         return self.leader or max(
             self.statuses,
             key=lambda status: (status.membership.order, status.term),
@@ -234,7 +250,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def quorum(self) -> Quorum:
-        """In a joint configuration: the voter set that tolerates fewer failures."""
+        """The state of the quorum. In a joint configuration, the voter set that tolerates fewer failures decides."""
         sets = [self._quorum_of(config) for config in self.membership.configs]
         return min(sets, key=lambda one: (one.takes_writes, one.reachable - one.needed), default=Quorum(0, 0, 0, 0))
 
@@ -268,12 +284,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return self.leader is not None and self.leader.node_id == node_id
 
     def runs(self, node_id: int) -> bool:
-        """Whether it answers, its engine runs, and the configuration names its incarnation."""
+        """Return whether the node answers, its engine runs, and the configuration names its incarnation."""
         status = self.status(node_id)
         return not (status is None or status.stopped or status.fatal is not None or self.is_new_incarnation(status))
 
     def is_up(self, node_id: int) -> bool:
-        """Whether it counts as up: for the next write, and when another node fails."""
+        """Return whether the node counts as up, both for the next write and if another node fails."""
         return self.absence(node_id) is None
 
     def up_without(self, node_id: int) -> list[int]:
@@ -281,8 +297,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return [other for other in self.membership.voters if other != node_id and self.is_up(other)]
 
     def absence(self, node_id: int) -> Absence | None:
-        """Why the node does not count as up, None if it does. Without a leader only its own status
-        is known.
+        """Return why the node does not count as up, or None if it counts. Without a leader, only the node's
+        own status is used.
         """
         status = self.status(node_id)
         if status is None and (report := self.report(node_id)) is not None and report.is_unknown:
@@ -292,7 +308,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if status.stopped or status.fatal is not None:
             return Absence.DOWN
         incarnations = self.membership.incarnations.get(node_id, ())
-        if incarnations and status.incarnation != incarnations[0]:  # two are named while the second replaces the first
+        # The membership names two incarnations while the second replaces the first.
+        if incarnations and status.incarnation != incarnations[0]:
             return Absence.NOT_ADMITTED
         if self.leads(node_id):
             return None
@@ -309,13 +326,15 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return {node_id: why for node_id in self.membership.members if (why := self.absence(node_id)) is not None}
 
     def moved_from(self, node_id: int) -> str | None:
-        """The raft address that its peers use, if the node itself advertises another one."""
+        """Return the raft address that the node's peers use, if the node itself advertises a different address."""
         known = self.membership.nodes.get(node_id)
         return known.raft if known is not None and self.listens_elsewhere(node_id, known.raft) else None
 
     def stale_url(self, node_id: int) -> str | None:
-        """The management URL in the membership, if the node advertises another one and was not reached
-        at this. A tunnel or balancer changes neither.
+        """Return the node's management URL from the membership, if that URL is outdated.
+
+        The URL is outdated if the node advertises a different URL, and was not reached at the URL in the
+        membership. A tunnel or a balancer changes neither the stored nor the advertised URL.
         """
         known, report = self.membership.nodes.get(node_id), self.report(node_id)
         if known is None or report is None or report.status is None:
@@ -326,12 +345,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return known.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
 
     def listens_elsewhere(self, node_id: int, raft: str) -> bool:
-        """Whether it answers, and advertises a raft address that is certainly not this one."""
+        """Return whether the node answers, and advertises a raft address that certainly differs from `raft`."""
         status = self.status(node_id)
         return status is not None and bool(status.advertised.raft) and _are_apart(raft, status.advertised.raft)
 
     def is_new_incarnation(self, status: NodeStatus) -> bool:
-        """Whether its data directory is new: the configuration names another incarnation."""
+        """Return whether the node's data directory is new, so that the configuration names a different incarnation."""
         incarnations = self.membership.incarnations.get(status.node_id, ())
         return bool(incarnations) and status.incarnation not in incarnations
 
@@ -360,7 +379,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return [node_id for node_id in self.membership.members if not self.runs(node_id)]
 
     def is_misplaced(self, node_id: int) -> bool:
-        """Whether another node answers at the address of this one."""
+        """Return whether a different node answers at this node's address."""
         report = self.report(node_id)
         return report is not None and report.is_misplaced
 
@@ -377,14 +396,14 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return (leader.replication or {}).get(node_id) if leader is not None else None
 
     def has_caught_up(self, node_id: int, lag_max: float) -> bool:
-        """Whether it receives entries and lacks at most so many, or leads: no leader reports on itself."""
+        """Return whether the node receives entries and lags by at most `lag_max`. The leader always counts as caught up."""
         if self.leads(node_id):
             return True
         replication = self.replication(node_id)
         return replication is not None and replication.state == Flow.REPLICATE and replication.lag <= lag_max
 
     def progress(self, node_id: int) -> tuple[int, ...]:
-        """Values that grow while a node catches up. It is stuck when none of them does."""
+        """Return values that grow while a node catches up. The node is stuck if none of the values grows."""
         status, replication = self.status(node_id), self.replication(node_id)
         restoring = status.restoring if status is not None else None
         return (
@@ -406,8 +425,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 def _are_apart(one: str, other: str) -> bool:
-    """Whether two `HOST:PORT` certainly differ: by port, or as two IP addresses. A host name may
-    stand for either.
+    """Return whether two `HOST:PORT` addresses certainly differ: they have different ports or different IP addresses.
+
+    A host name may resolve to any address, so a different name proves nothing.
     """
     if one == other:
         return False

@@ -1,7 +1,7 @@
 """Quorum arithmetic, for the present state and for hypothetical ones: which voters are up, could be
 elected, hold an entry.
 
-No I/O: an observation goes in, with the nodes to leave out and the voters to assume instead.
+The module does no I/O. Its input is an observation, the nodes to leave out, and the voters to assume.
 Source: Raft paper 5.4.1 (the longer log wins), 5.4.2; dissertation 4.3 (joint consensus: a majority
 of each set).
 """
@@ -21,8 +21,10 @@ Ids = Collection[int]
 
 
 class Count(msgspec.Struct, frozen=True):
-    """`failure_tolerance`: how many more may fail before writes stop; negative: how many are
-    missing.
+    """The numbers of one voter set.
+
+    `failure_tolerance` is how many more voters may fail before writes stop. A negative value is the number of
+    voters that a quorum lacks.
     """
 
     voters: int
@@ -32,8 +34,9 @@ class Count(msgspec.Struct, frozen=True):
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """Whether this voter could win the next election. `votes`: the voters that would support it;
-    `why`: the reason as text.
+    """Whether a voter could win the next election.
+
+    `votes` has the voters that would support the candidate, and `why` gives the reason as text.
     """
 
     node: int
@@ -46,15 +49,15 @@ def count(observed: Observation, *, voters: Ids | None = None, without: Ids = ()
     """Return the numbers of the voter set that tolerates the fewest failures.
 
     Args:
-        voters: this set instead of the present ones.
-        without: nodes that are assumed to have failed.
-        joining: nodes that are assumed to be up.
+        voters: A voter set to use in place of the present sets.
+        without: Nodes that are assumed to have failed.
+        joining: Nodes that are assumed to be up.
     """
     return _weakest(observed, observed.membership.configs if voters is None else (voters,), without, joining)
 
 
 def joint_count(observed: Observation, voters: Ids, *, without: Ids = ()) -> Count:
-    """Return the same while the present sets and `voters` must both agree."""
+    """Return the result of `count` for a joint configuration of the present voter sets and `voters`."""
     return _weakest(observed, (*observed.membership.configs, voters), without, ())
 
 
@@ -67,8 +70,8 @@ def _weakest(observed: Observation, sets: Collection[Ids], without: Ids, joining
 
 
 def next_to_fail(observed: Observation, *, voters: Ids | None = None, without: Ids = ()) -> int | None:
-    """Return the voter whose failure would be worst after `without`: the leader, else any that is
-    up.
+    """Return the voter whose failure would be worst once `without` has failed: the leader, otherwise any
+    voter that is up.
     """
     chosen = observed.membership.voters if voters is None else voters
     up = [node for node in sorted(chosen) if node not in without and observed.is_up(node)]
@@ -84,7 +87,7 @@ def candidates(observed: Observation, *, voters: Ids | None = None, without: Ids
     A recovering node votes, but does not campaign.
 
     Args:
-        voters: this set instead of the present ones.
+        voters: A voter set to use in place of the present sets.
     """
     sets = observed.membership.configs if voters is None else (tuple(voters),)
     everybody = sorted({node for config in sets for node in config} - set(without))
@@ -123,8 +126,8 @@ def _log_end(observed: Observation, node: int) -> LogId:
 
 
 def holders(observed: Observation, *, without: Ids = ()) -> tuple[int, list[int]]:
-    """Return the committed index of the leader, and the voters except `without` that are known to
-    hold it on disk.
+    """Return the committed index of the leader, and the voters except `without` that are known to hold that
+    entry on disk.
     """
     leader = observed.leader
     if leader is None:
@@ -137,5 +140,5 @@ def holders(observed: Observation, *, without: Ids = ()) -> tuple[int, list[int]
 
 
 def holders_needed(observed: Observation) -> int:
-    """n - q + 1: with this many holders, every quorum includes one."""
+    """Return how many voters must hold an entry so that every quorum includes a holder: n - q + 1."""
     return in_every_majority(len(observed.membership.voters))

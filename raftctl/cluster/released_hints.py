@@ -1,6 +1,6 @@
 """Finds the steps in the hint of a node before 0.4.0, which sends only text.
 
-This is the only module that searches a message of our own. The texts that it reads are released, so they
+This is the only module that searches a message of our own. The texts come from released versions, so they
 cannot change. Only words that look like arguments become part of a command.
 """
 

@@ -10,10 +10,10 @@ from raftctl.cluster.models import NodeStatus
 
 
 class SignsOfLife(msgspec.Struct, frozen=True):
-    """The addresses at which something runs. Only an address that is in neither field is silent.
+    """The addresses at which something runs. An address counts as down only if it is in neither field.
 
     Attributes:
-        statuses: The nodes that said who they are, by URL.
+        statuses: The status of each node that reported one, by URL.
         unidentified: The addresses that accept connections, with the reason why no status came.
     """
 

@@ -9,7 +9,7 @@ import enum
 
 
 class Role(enum.StrEnum):
-    """What the membership says that a node is."""
+    """The role that the membership gives to a node."""
 
     VOTER = "voter"
     LEARNER = "learner"
@@ -17,7 +17,7 @@ class Role(enum.StrEnum):
 
 
 class State(enum.StrEnum):
-    """What the engine of a node does."""
+    """The state of a node's engine."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
