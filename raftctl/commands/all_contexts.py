@@ -1,7 +1,7 @@
 """`--all-contexts`: every cluster of the configuration file in one line, worst first.
 
-All clusters are polled at the same time, so an unreachable cluster delays no other. Each is polled with
-the credentials of its own context.
+All clusters are polled at the same time, so an unreachable cluster does not delay the others. Each cluster is
+polled with the credentials of its own context.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ORDER: Final = [*reversed(Condition)]
 
 
 class Overview(msgspec.Struct, frozen=True, kw_only=True):
-    """One cluster. `problems`: the checks that fail, or the findings of the doctor."""
+    """The condition of one cluster. `problems` has the checks that fail, or the findings of `doctor`."""
 
     context: str
     condition: Condition
@@ -45,10 +45,10 @@ Judge = Callable[[Session], tuple["Observation", Health]]
 
 
 def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
-    """Show the condition of every context's cluster. The worst one decides the exit code.
+    """Show the condition of every context's cluster. The worst condition decides the exit code.
 
     Args:
-        judge: observes a cluster, and returns what is wrong.
+        judge: Observes a cluster, and returns what is wrong.
         timeout: The limit for each cluster, unless `--timeout` was given.
     """
     config = _config_of(session)
@@ -67,7 +67,7 @@ def _config_of(session: Session) -> ConfigFile:
     """Return the configuration.
 
     Raises:
-        CtlError: It has no context, or a credential would go to every cluster.
+        CtlError: The configuration has no context, or a credential would be sent to every cluster.
     """
     given = [name for name in ("context", "endpoint", "token_file", "password_file") if getattr(session.flags, name)]
     if given:

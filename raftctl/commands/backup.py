@@ -43,8 +43,8 @@ class _Kind(NamedTuple):
     """What `backup save` makes on one engine.
 
     Attributes:
-        document: The kind of its JSON document.
-        position: What the index of its last write counts.
+        document: The kind of the JSON document.
+        position: The word for the position of the backup's last write, such as `revision`.
         needs_record: Whether the exit code is 10 if a backup to a single file could not be recorded.
     """
 
@@ -144,7 +144,7 @@ def _compare(session: Session) -> None:
     """Check that all nodes hold the same data.
 
     Raises:
-        CtlError: `digest_mismatch`.
+        CtlError: `digest_mismatch` if the data differs.
     """
     verdict = compare(session, None)
     if verdict.differing:

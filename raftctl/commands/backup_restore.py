@@ -85,7 +85,7 @@ def restore(
             Advice("to see the difference", Command("backup restore-keys", file, all=True, dry_run=True)),
         )
     if len(members) > 1:
-        session.override_flags(yes=True, override=())  # the plan has named these steps
+        session.override_flags(yes=True, override=())  # the confirmed plan has already named these steps
         params = GrowParams(cluster_id=plan.cluster_id, first=plan.first, members=members, timeout_s=session.timeout_s)
         start(session, FinishRecovery(params))
         return

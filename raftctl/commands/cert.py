@@ -220,7 +220,7 @@ def renew(
 
 
 def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
-    """Issue certificates. Say what happens to the earlier ones, and where the new files must be copied."""
+    """Issue certificates. Say what happens to the earlier certificates, and where the new files must be copied."""
     with folder.together():
         present = [one.stem for one in wanted if folder.certificate(one.stem).exists()]
         revoked = [stem for stem in present if folder.is_revoked(stem)]
@@ -287,9 +287,7 @@ def _is_address(text: str) -> bool:
 
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
-    """Show the certificate that a node presents. `authority` is the CA to trust unless another one is
-    named.
-    """
+    """Show the certificate that a node presents. `authority` is the CA to trust unless the user names a different CA."""
     url = endpoint_url(text.partition("://")[2] or with_port(text), "URL", "https")
     settings = session.settings
     trusted = settings.cacert or (authority if authority.exists() else None)
@@ -308,7 +306,7 @@ def _issue(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) 
 
 
 def _show_made(session: Session, made: Sequence[Made]) -> None:
-    """Print the certificates that were made."""
+    """Print the certificates that were created."""
     kind, did = ("plan", "would make") if session.flags.dry_run else ("certificates", "made")
     items = [{"file": str(one.certificate), "key": str(one.key), **_data(one.about)} for one in made]
     lines = [f"{did} {one.certificate} and {one.key.name}, valid {_validity(one.about)}" for one in made]
@@ -316,7 +314,7 @@ def _show_made(session: Session, made: Sequence[Made]) -> None:
 
 
 def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details: bool) -> None:
-    """Print a table of certificates, or with `details` every field of each."""
+    """Print a table of certificates or, with `details`, every field of each certificate."""
     items = [{"file": file, **_data(about)} for file, about in found]
     view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
     if details:

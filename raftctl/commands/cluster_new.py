@@ -158,7 +158,7 @@ def _check_is_new(session: Session, name: str) -> None:
 def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
     """Return the ids that are or were members. The set is empty if the cluster is not initialised.
 
-    The nodes are polled first. If none of them is a member, what the context has seen decides. In case
+    The nodes are polled first. If no node is a member, the members that the context remembers decide. In case
     of doubt, every node counts as a member.
     """
     if not present:
@@ -186,7 +186,11 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
 def _check_spares_members(
     folder: CertificateFolder, name: str, typed: Sequence[Machine], members: Mapping[int, Machine]
 ) -> None:
-    """Refuse the id of a member, and its address unless another id is given to take it over."""
+    """Refuse a machine that has the id of a member.
+
+    Also refuse a machine at the address of a member, unless the machine is given a new id to take over that
+    address.
+    """
     in_use = machines_in_use(folder) if members else []
     taken = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
     next_id = max([0, *folder.node_ids(), *(one.node_id for one in typed)]) + 1

@@ -93,7 +93,7 @@ def _bind_context(session: Session) -> None:
 
 
 def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
-    """Return the result if the cluster already has exactly these members, None if it does not."""
+    """Return the result of `init` if the cluster already has exactly these members, otherwise None."""
     membership = observed.membership
     started = all(status.is_started for status in observed.statuses)
     if not started or len(membership.configs) != 1 or dict(membership.nodes) != members:
@@ -104,11 +104,10 @@ def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply |
 
 
 def _members(session: Session, given: list[str]) -> dict[int, Address]:
-    """Return the given members. If none is given, return the nodes at the endpoints, which must all
-    answer.
+    """Return the given members. If no member is given, return the nodes at the endpoints, which must all answer.
 
     Raises:
-        CtlError: Two of them have the same id, or are set up for different clusters.
+        CtlError: Two nodes have the same id, or are set up for different clusters.
     """
     if given:
         return ask_members(session, given)

@@ -1,4 +1,4 @@
-"""Values that the Tab key offers: node ids, contexts, roles, tokens, runs.
+"""The values for tab completion: node ids, contexts, roles, tokens and runs.
 
 A completion prints no errors and gives up early.
 """

@@ -22,7 +22,7 @@ fi
 
 
 def script(shell: str) -> str:
-    """Return the completion script of one of `FILES`."""
+    """Return the completion script for a shell that `FILES` lists."""
     text = get_completion_script(prog_name="raftctl", complete_var="_RAFTCTL_COMPLETE", shell=shell).strip() + "\n"
     if shell != "zsh":
         return text

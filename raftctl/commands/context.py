@@ -125,7 +125,8 @@ def add(
         timeout=flags.timeout,
         request_timeout=flags.request_timeout,
         manifest=str(path) if from_kubeadm else None,
-        output=flags.output.value if flags.output is OutputFormat.WIDE else None,  # the others are for this command
+        # Any other output format applies only to this command.
+        output=flags.output.value if flags.output is OutputFormat.WIDE else None,
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items()},
     )
     if flags.dry_run:
@@ -144,13 +145,13 @@ def add(
 
 
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
-    """Return the URLs to store. A bare host at which no node answers yet is stored as it is, so that
-    its port can be found later.
+    """Return the URLs to store. A bare host at which no node answers yet is stored as it is, so that the port
+    can be found later.
     """
     settings = session.settings
     found = session.ports_of_bare_hosts()
     flags, is_plain = session.flags, settings.endpoints[0].startswith("http:")
-    is_kept = is_plain or flags.cacert or flags.cert  # otherwise only the URL says that it is https
+    is_kept = is_plain or flags.cacert or flags.cert  # otherwise only the full URL records that the endpoint uses https
     return tuple(
         url if url not in found else settings.bare_hosts[url] if len(found[url]) > 1 and is_kept else found[url][0]
         for url in settings.endpoints

@@ -130,7 +130,8 @@ def import_context(
         raise
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
     owner = next(iter(chain[0].hosts), "").partition(".")[0] if (chain := _checked(access, file).chain) else ""
-    stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"  # the hint for its renewal needs the name
+    # The hint for renewing the certificate needs the owner's name.
+    stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"
     folder = config_path().absolute().parent / "credentials" / name
     wanted = {
         "cacert": NewFile(folder / "ca.crt", access.cacert.encode(), PUBLIC),

@@ -42,11 +42,11 @@ def tell(session: Session, heading: str, steps: Advice | Command) -> None:
 def tell_copies(
     session: Session, folder: CertificateFolder, what: str, files_for: Callable[[Machine], Sequence[Path]]
 ) -> None:
-    """Print the commands that bring changed files to the nodes, and the command that confirms it.
+    """Print the commands that bring changed files to the nodes, and the command that confirms the result.
 
     Args:
-        session: Prints them.
-        folder: Knows the machines.
+        session: The session that prints the commands.
+        folder: The certificate directory, which knows the machines.
         what: Says what has changed and where it must go, without a full stop.
         files_for: Returns the files for a machine.
     """
@@ -72,7 +72,7 @@ def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
 
 
 def tell_of_others(session: Session, folder: CertificateFolder, name: str, new: str) -> None:
-    """Print the credentials that an owner has in addition to the one with the id `new`."""
+    """Print the credentials that an owner has in addition to the credential with the id `new`."""
     if others := [line.id for line in folder.tokens() if line.name == name and line.id != new]:
         heading = f"The earlier credentials of {name} stay valid. When they are no longer used, revoke them:"
         tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(others))))

@@ -45,7 +45,7 @@ def up(
         session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
         return
     remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
-    with exclusive(path):  # two commands would both create it, or each find its ports in use by the other
+    with exclusive(path):  # otherwise two commands could both create the cluster, or each find the ports in use by the other
         sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
         if base_port not in {BASE_PORT, sandbox.base_port}:
             message = f"the ports of the local cluster in {path} start at {sandbox.base_port}, not at {base_port}"
@@ -57,8 +57,8 @@ def up(
             message = f"the local cluster in {path} has {len(sandbox.state.nodes)} nodes, not {nodes}"
             raise CtlError("config", message, hint=remove)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
-        current = _write_context(sandbox)  # RAFTCTL_CONTEXT may name it already
-        _ = session.settings.context  # an unknown one is an error before anything is started
+        current = _write_context(sandbox)  # RAFTCTL_CONTEXT may already name this context
+        _ = session.settings.context  # an unknown context must fail before anything is started
         started = [number for number in sandbox.state.nodes if sandbox.start(number)]
     session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
@@ -92,7 +92,7 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
             sandbox.check_alive()
             seen = client.observe()
             if not observed.nodes or not any(node.is_unknown for node in seen.nodes):
-                observed = seen  # else it was cut short by the deadline, and the last one says more
+                observed = seen  # a poll that the deadline cut short says less than the previous poll
             if health_of(observed).condition is Condition.OK and sandbox.all_listen():
                 return observed
             if any(status.fatal is not None for status in observed.statuses) or not session.deadline.again():
@@ -103,7 +103,7 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
 
 
 def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
-    """Return what to do: a node that hangs or failed needs a new process."""
+    """Return how to restart the nodes that hang or have failed. Such a node needs a new process."""
     ill = [node.node_id or 0 for node in observed.nodes if node.status is None or node.status.fatal is not None]
     logs = ", ".join(str(sandbox.log_path(node)) for node in ill if node in sandbox.state.nodes)
     if not logs:

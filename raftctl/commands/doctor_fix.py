@@ -1,9 +1,10 @@
 """doctor --fix: carries out the fixes that are safe without a person.
 
-It is a loop, not a second implementation: diagnose, run the first command that a rule has marked
-as automatic as if it had been typed, and diagnose again. So each fix has the plan, the rules, the
-confirmation, the lock and the journal of its command. This module adds only the reasons to stop,
-which concern the cluster as a whole or its past.
+The module implements no fix itself. It runs a loop: diagnose, run the first command that a rule has marked as
+automatic as if the command had been typed, and diagnose again. So each fix has the plan, the rules, the
+confirmation, the lock and the journal of its command. This module adds only the reasons to stop, which
+concern the cluster as a whole or the cluster's past.
+
 Source: docs/self-healing.md.
 """
 
@@ -30,17 +31,17 @@ from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 
 _SETTLE_S: Final = 10.0
-"""After a fix, for the leader to reach the node again and for its alarms to end."""
+"""How long to wait after a fix, until the leader reaches the node again and the node's alarms end."""
 _REASON_MAX: Final = 300
 
 
 class Fix(msgspec.Struct, kw_only=True):
-    """One command and the finding that it is for.
+    """One command, and the finding that the command fixes.
 
     Attributes:
-        exit_code: That of the command; None in a dry run.
-        error: The message of its error.
-        run: The id of its run, if it is a runbook.
+        exit_code: The exit code of the command; None in a dry run.
+        error: The message of the command's error.
+        run: The id of the run, if the command is a runbook.
     """
 
     rule: str
@@ -53,7 +54,7 @@ class Fix(msgspec.Struct, kw_only=True):
 
 
 class Healing(NamedTuple):
-    """The last diagnosis, the fixes before it, and why problems with an automatic fix are left."""
+    """The last diagnosis, the fixes before that diagnosis, and the reasons why any automatic fix was not carried out."""
 
     facts: DoctorInput
     report: Report
@@ -62,11 +63,11 @@ class Healing(NamedTuple):
 
 
 def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interval_s: float) -> Healing:
-    """Fix problems until none with an automatic fix is left. A dry run only lists the fixes.
+    """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
 
     Args:
-        gather: Examines the cluster. Its argument says whether to poll twice, which only rules
-            without an automatic fix need.
+        gather: Examines the cluster. The argument says whether to poll twice. Only rules without an automatic
+            fix need two polls.
         rebuild_interval_s: A node that needed a rebuild more recently is left to a person.
 
     Raises:
@@ -101,7 +102,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interv
 def _due(
     session: Session, observed: Observation, report: Report, done: list[Fix], interval_s: float, stopped: list[str]
 ) -> Iterator[Fix]:
-    """Yield the fixes that may run now, the worst finding first. Add to `stopped` why others may not."""
+    """Yield the fixes that may run now, the worst finding first. Add to `stopped` why the other fixes may not run."""
     candidates: dict[Command, Diagnosis] = {}
     for one in report.found:
         automatic = [command for command in one.advice.commands if command.is_automatic]
@@ -125,7 +126,10 @@ def _due(
 
 
 def _why_no_rebuild(session: Session, observed: Observation, command: Command, interval_s: float) -> str:
-    """Return why a command that rebuilds a node is left to a person; empty if it is not, or rebuilds none."""
+    """Return why a command that rebuilds a node is left to a person.
+
+    The text is empty if the command may run, or if the command rebuilds no node.
+    """
     node = command.arguments[0] if command.path == "rejoin-node" and not command.takes_over_run else None
     if not isinstance(node, int):
         return ""
@@ -147,7 +151,7 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command, i
 
 
 def _carry_out(session: Session, fix: Fix) -> None:
-    """Run the command of a fix, and note how it ended. The audit logs get the finding as its reason."""
+    """Run the command of a fix, and record the outcome. The audit logs get the finding as the reason for the command."""
     finding = f"{_named(fix)}: {fix.evidence}"
     session.output.note(session.output.tone(printable(f"Fixing {finding}"), Tone.STRONG))
     session.output.note(Labelled("  with: ", fix.command))

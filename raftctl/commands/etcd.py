@@ -29,7 +29,7 @@ def client_of(session: Session, instead: Hint) -> EtcdClient:
     """Return the client of etcd. `instead` says what to do on a cluster of raft_engine.
 
     Raises:
-        CtlError: not_supported, the cluster is one of raft_engine.
+        CtlError: `not_supported` if the cluster runs raft_engine.
     """
     if session.settings.engine is not Engine.ETCD:
         raise CtlError("not_supported", "this command is for etcd clusters", hint=instead)

@@ -42,13 +42,13 @@ from raftctl.text import for_shell
 _PLAIN: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
 _NAME_EACH: Final = "name each member with --member NAME=PEER-URL,CLIENT-URL"
 _FORGETS_S: Final = 10.0
-"""Until a follower has forgotten a leader that has just died."""
+"""The time after which a follower has forgotten a leader that has just died."""
 
 
 def restore_etcd(
     session: Session, file: Path | None, named: Sequence[str], *, driver: str | None, program: Path | None, bump: int
 ) -> None:
-    """Restore from `file`, or without one from a survivor. `named`: the values of --member."""
+    """Restore from `file`, or from a survivor if there is no file. `named` has the values of --member."""
     entry = session.settings.context
     if entry is None:
         hint = Advice(
@@ -64,7 +64,8 @@ def restore_etcd(
         observed = session.unless_cut_short(client.observe(full_timeout_for=ALL_NODES), observed)
     if not observed.statuses:
         error = no_answer_error(observed)
-        if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either
+        # With this error, raftctl could not observe the restored cluster either.
+        if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:
             raise error
         if snapshot is None:
             error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
@@ -101,7 +102,9 @@ def restore_etcd(
 
 
 def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
-    """Return this machine's member with the peer URLs of its manifest: etcdutl's defaults register another one."""
+    """Return this machine's member with the peer URLs from its manifest. etcdutl's defaults register a
+    different peer URL.
+    """
     is_own = member.name == pod.get("name") and not {*member.client_urls}.isdisjoint(
         pod.get("advertise-client-urls", "").split(",")
     )
@@ -110,7 +113,7 @@ def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
 
 
 def _quota(session: Session, observed: Observation, pod: Mapping[str, str]) -> int:
-    """Return the smallest quota that the members or the manifest name; 0 if there is none."""
+    """Return the smallest quota that the members or the manifest name, or 0 if no quota is known."""
     found = ask_each(session.etcd.metrics, [status.node_id for status in observed.statuses]).values()
     quotas = [one.quota_bytes for one in found if isinstance(one, Metrics)]
     quotas += [int(pod["quota-backend-bytes"])] if pod.get("quota-backend-bytes", "").isdecimal() else []
@@ -118,7 +121,11 @@ def _quota(session: Session, observed: Observation, pod: Mapping[str, str]) -> i
 
 
 def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
-    """Raises: CtlError: usage, it is in use; damaged."""
+    """Check a snapshot file, and return its description.
+
+    Raises:
+        CtlError: `usage` if the file is in use; `damaged` if the file is not an intact snapshot.
+    """
     require_file(file, "restore")
     with opened(file) as (stream, name):
         path = Path(name).absolute()
@@ -159,8 +166,10 @@ def _remembered(session: Session) -> dict[int, Member]:
 
 
 def _completed(session: Session, members: Sequence[Member], pod: Mapping[str, str]) -> Iterator[Member]:
-    """Yield the members of a snapshot, in which etcd 3.5 keeps no client URLs and only some names.
-    The context's port stands in for the former, the manifest or the host for the latter.
+    """Yield the members of a snapshot, with missing names and client URLs filled in.
+
+    etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing client URL is built from the
+    peer's host and the context's port. A missing name comes from the manifest, or is the host.
     """
     endpoint = session.settings.endpoints[0]
     port = (host_and_port(endpoint) or ("", PORT))[1]
@@ -180,7 +189,11 @@ def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Memb
 
 
 def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
-    """Return the member that a value of --member names. Raises: CtlError: usage, not_found_here."""
+    """Return the member that a value of --member names.
+
+    Raises:
+        CtlError: `usage` if the value is malformed; `not_found_here` if there is no such member.
+    """
     if "=" not in text:
         if (member := known.get(node_named(text, known))) is None:
             raise CtlError("not_found_here", f"--member {text}: there is no such member", hint=see("nodes"))
@@ -193,7 +206,10 @@ def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
 
 
 def _check_members(members: Sequence[Member]) -> None:
-    """Names and URLs may come from a file, and reach the shells of other machines."""
+    """Check that the names and URLs of the members are distinct, and are safe for a shell.
+
+    The values may come from a file, and they reach the shells of other machines.
+    """
     if not members:
         raise usage("the members are not known", _NAME_EACH)
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]

@@ -27,9 +27,9 @@ from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
 
 _ON_TERMINAL = 1000
-"""The keys of one page, so that the first ones are drawn at once."""
+"""The page size on a terminal. It is small, so that the first keys appear at once."""
 _TRY_FOR_S = 10.0
-"""Long enough for an election and a slow disk; --timeout changes it."""
+"""The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
 _LONGER = "with a longer --timeout, the write is retried, and still takes effect only once"
 
 
@@ -172,10 +172,10 @@ def _texts(some: Sequence[bytes]) -> list[str]:
 
 
 def _check_cluster_name(session: Session) -> None:
-    """Check `--confirm`. Without it, no node has to be polled.
+    """Check `--confirm`. If the option is not given, no node has to be polled.
 
     Raises:
-        CtlError: It names another cluster.
+        CtlError: `--confirm` names another cluster.
     """
     if session.flags.confirm is not None:
         session.check_name(session.observe().cluster)

@@ -187,7 +187,7 @@ def import_keys(
 
 
 def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
-    """Return whether no export in the file was cut off. An empty file is only a warning."""
+    """Return the rule that no export in the file is truncated. An empty file is only a warning."""
     if not seen.keys:
         session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
     measured = (
@@ -202,8 +202,8 @@ def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
 def _with_present(
     session: Session, rows: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
-    """Yield the sorted keys and values, each with the value and revision that the cluster has now. Keys
-    between them are not read.
+    """Yield the sorted keys and values, each with the value and revision that the cluster has now. Other keys
+    of the cluster are not read.
     """
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}

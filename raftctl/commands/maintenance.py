@@ -31,7 +31,7 @@ from raftctl.session import Session
 
 _CATCH_UP_S: Final = 900.0
 _BACK_S: Final = 120.0
-"""For one node to start, replay its log and follow the leader."""
+"""The time limit for one node to start, replay its log and follow the leader."""
 
 
 @timeout_means(TIMEOUT_S, "Time limit for planning")

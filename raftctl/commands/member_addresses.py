@@ -26,7 +26,7 @@ _OTHERWISE: Final = "give the node's id and addresses: ID=RAFT,URL"
 
 
 class _Named(msgspec.Struct, frozen=True):
-    """A node as it was typed. `url` may lack its scheme. If `raft` is empty, the node is asked for it."""
+    """A node as it was typed. `url` may lack its scheme. If `raft` is empty, the node is asked for its raft address."""
 
     url: str
     node: int | None = None
@@ -37,7 +37,7 @@ def _parse(text: str) -> _Named:
     """Return the parts of `HOST`, `ID=HOST`, `URL` or `ID=RAFT,URL`.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the text has none of these forms.
     """
     node, equals, addresses = (part.strip() for part in text.partition("="))
     raft, comma, url = (part.strip() for part in addresses.partition(","))
@@ -48,27 +48,28 @@ def _parse(text: str) -> _Named:
         if node.isdecimal() and int(node) > 0:
             if comma and host and port.isdecimal() and endpoint_url(url):
                 return _Named(url, int(node), raft)
-            if not comma and (url := _with_port(raft)) != raft:  # a port could be either of the two
+            # A typed port would be ambiguous: it could be the raft port or the management port.
+            if not comma and (url := _with_port(raft)) != raft:
                 return _Named(url, int(node))
     hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
     raise usage(f"{text!r} is not the address of a node", hint)
 
 
 def _with_port(text: str) -> str:
-    """Return a URL as it is, and a host alone with the usual port.
+    """Return a URL unchanged, or a bare host with the default port.
 
     Raises:
-        CtlError: It is not possible; the message says why.
+        CtlError: The text is neither a valid URL nor a valid host.
     """
     endpoint_url(whole := with_port(text))
     return whole
 
 
 def urls_of(texts: Sequence[str]) -> list[str]:
-    """Return the URLs as they were typed, without asking.
+    """Return the URLs as they were typed, without asking the nodes.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if a text is not the address of a node.
     """
     return [_parse(text).url for text in texts]
 
@@ -77,7 +78,7 @@ def ask_member(session: Session, text: str) -> tuple[int, Address]:
     """Return the id and the addresses to store for one node.
 
     Raises:
-        CtlError: It is not possible; the message says why.
+        CtlError: As for `ask_members`.
     """
     return ask_members(session, [text]).popitem()
 
@@ -86,7 +87,7 @@ def ask_members(session: Session, texts: Sequence[str]) -> dict[int, Address]:
     """Return the addresses to store, by id, in the order given.
 
     Raises:
-        CtlError: A node of which only the URL is known does not answer; an id occurs twice.
+        CtlError: A node does not answer and only its URL is known, or an id occurs twice.
     """
     named = [_parse(text) for text in texts]
     _check_distinct([one.node for one in named if one.node is not None])
@@ -141,7 +142,8 @@ def _await_status(session: Session, client: HttpClusterClient, url: str) -> Node
     while isinstance(status, CtlError):
         if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
             message = f"cannot ask the node for its addresses: {status.message}"
-            is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)  # its address would be useless
+            # If the node is not trusted, typing its addresses would not help.
+            is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)
             otherwise = None if is_not_trusted else f"or {_OTHERWISE}"
             raise CtlError(status.code, message, hint=Advice(status.hint or "start the node", otherwise))
         if not is_noted:
@@ -155,7 +157,7 @@ def _advertised(status: NodeStatus, url: str) -> tuple[int, Address]:
     """Return the id and the addresses that a node advertises.
 
     Raises:
-        CtlError: It does not say.
+        CtlError: `usage` if the node does not report its addresses.
     """
     if not status.advertised.raft:
         raise usage(f"the node at {url} does not report its addresses", _OTHERWISE)

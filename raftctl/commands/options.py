@@ -1,7 +1,7 @@
 """The options that every command has, and how a function becomes a command that has them.
 
-They may also stand before the command (`raftctl -c demo status`); the ones after it take
-precedence.
+The common options may also stand before the command (`raftctl -c demo status`). Options after the command
+take precedence.
 """
 
 from __future__ import annotations
@@ -219,8 +219,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
 
 
 def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
-    """Return the command line for the audit logs. It lacks the common options except `--override`, and
-    the values of `--set`, which may be secret.
+    """Return the command line for the audit logs. The line omits the common options except `--override`. It
+    also omits the values of `--set`, which may be secret.
     """
     arguments, options = [], {}
     for one in ctx.command.params:
@@ -243,7 +243,7 @@ def _is_argument(parameter: inspect.Parameter) -> bool:
 def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspect.Parameter]:
     """Return the parameter with which a command takes its node both as `NODE` and as `--node N`.
 
-    It is parsed first, and its value becomes the default of the declared parameter.
+    The added parameter is parsed first, and its value becomes the default of the declared parameter.
     """
 
     def as_default(ctx: typer.Context, value: Any) -> Any:
@@ -298,7 +298,7 @@ def parse_number(text: str | int, *, least: float | None, most: float | None) ->
     """Return a whole number as it was typed.
 
     Raises:
-        ValueError: It is not valid.
+        ValueError: The text is not a whole number, or the number is out of range.
     """
     number = whole_number(str(text))
     if (least is not None and number < least) or (most is not None and number > most):

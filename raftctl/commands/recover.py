@@ -101,7 +101,7 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
     """Check that the plan was carried out.
 
     Raises:
-        CtlError: `refused`, the chosen node still belongs to the old cluster.
+        CtlError: `refused` if the chosen node still belongs to the old cluster.
     """
     for status in session.engine.statuses_at(urls).values():
         if isinstance(status, NodeStatus) and (status.node_id, status.cluster_id) == (
@@ -126,7 +126,8 @@ def read_plan(name: str) -> RecoveryPlan:
     """Return the plan in a file.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `not_found_here` if there is no such file; `usage` if the file cannot be read or is not a
+            plan.
     """
     try:
         with path_of(name, "PLAN", code="usage").open("rb") as file:

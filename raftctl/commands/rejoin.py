@@ -24,7 +24,7 @@ from raftctl.session import Session
 from raftctl.text import are
 
 _TIMEOUT_S: Final = 900.0
-"""For the catch-up: a few gigabytes over a slow link."""
+"""The time limit for the catch-up, which is enough for a few gigabytes over a slow link."""
 
 
 @timeout_means(_TIMEOUT_S, "How long to wait for the node to catch up")
@@ -73,7 +73,7 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
     """Rebuild a member of etcd.
 
     Raises:
-        CtlError: `config`, there is no context: the numbers of the members are kept there.
+        CtlError: `config` if there is no context. The numbers of the members are kept in the context.
     """
     if session.settings.context is None:
         hint = Command("context add", NAME, engine="etcd", endpoint=URL)
@@ -88,7 +88,7 @@ def _check_known(observed: Observation, node: int) -> None:
     """Check that the node exists.
 
     Raises:
-        CtlError: `not_found_here`, no member and no endpoint has this id.
+        CtlError: `not_found_here` if no member and no endpoint has this id.
     """
     members = observed.membership.members
     if members and node not in members and observed.report(node) is None:

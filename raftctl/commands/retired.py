@@ -84,12 +84,14 @@ def remove(
 
 
 def _rules(session: Session, observed: Observation) -> list[Finding]:
-    """Return the rules for the cluster. Each node knows whether its own undo needs a directory."""
+    """Return the rules that the whole cluster must meet. Each node decides itself whether an undo still needs
+    a directory.
+    """
     absent = [f"node {at} {why}" for at, why in observed.absences.items() if at in observed.membership.voters]
     absent += ["there is no leader"] * (observed.leader is None)
     up = finding("voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint=see("doctor"))
     try:
-        held = read_lock(session.client)  # also if it has expired: that run may be resumed
+        held = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
     except CtlError as error:
         return [up, unknown("no-run", error.message, "no unfinished run")]
     run = held.holder.run if held is not None and not is_over(held.holder.run) else open_run(session, observed)
@@ -99,7 +101,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
 
 
 def _found(session: Session, observed: Observation, node: int | None) -> tuple[list[tuple[int, Retired]], bool]:
-    """Return the directories with their nodes, and whether every chosen node has listed its own."""
+    """Return the directories with their nodes, and whether every chosen node has listed its directories."""
     if node is not None:
         if (report := observed.report(node)) is None:
             raise CtlError("node_not_found", f"there is no node {node}", hint=see("status"))

@@ -23,7 +23,7 @@ from raftctl.session import Session
 from raftctl.text import counted
 
 _TIMEOUT_S: Final = 120.0
-"""For each step without a time limit of its own."""
+"""The time limit for each step that has no limit of its own."""
 _BUILT_IN: Final = ("rejoin-node", "replace-node", "rolling-restart", "drain")
 _FileArgument = Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")]
 

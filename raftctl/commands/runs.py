@@ -30,7 +30,7 @@ from raftctl.session import Session
 from raftctl.text import printable
 
 _SETTLE_S: Final = 60.0
-"""The longest that a step itself waits for a leader."""
+"""The longest time that a step itself waits for a leader."""
 _COLUMNS: Final = ("run", "command", "cluster", "node", "began")
 
 
@@ -214,7 +214,7 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
     A valid journal proves nothing about its author.
 
     Raises:
-        CtlError: `declined`, `confirmation_needed`.
+        CtlError: `declined` if the operator says no; `confirmation_needed` if the operator cannot be asked.
     """
     began = copy.began
     what = f"{began.get('command')} on cluster {began.get('cluster')}"
@@ -232,8 +232,9 @@ def _commands_in(run: RunFile) -> list[str]:
 
 
 def _its_session(session: Session, file: RunFile) -> Session:
-    """Return a session for the cluster of the run: the context it began with, unless another
-    context or endpoint is named.
+    """Return a session for the cluster of the run.
+
+    The session uses the context with which the run began, unless the user names another context or endpoint.
     """
     context = file.began.get("context")
     flags = session.flags

@@ -28,7 +28,7 @@ def list_snapshots(session: Session) -> None:
 
 
 def _item(node: NodeReport) -> dict[str, object]:
-    """`log_begins`: index of the first entry that was not purged."""
+    """Return the JSON item of a node. `log_begins` is the index of the first entry that was not purged."""
     status = node.status
     if status is None:
         error = node.error.detail if node.error is not None else "no answer"

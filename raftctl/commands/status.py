@@ -1,4 +1,4 @@
-"""status, nodes, health: they poll all nodes, and work without a leader."""
+"""status, nodes, health: the commands that poll all nodes, and work without a leader."""
 
 from __future__ import annotations
 
@@ -91,7 +91,8 @@ def _show_status(session: Session, observed: Observation) -> None:
     run = current_run(session, observed)
     data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
     view: list[Part] = []
-    if output.for_people and not all(node.is_denied for node in observed.nodes):  # the error says that once
+    # If every node denies access, the error message says so once.
+    if output.for_people and not all(node.is_denied for node in observed.nodes):
         if observed.statuses:
             runs = cluster.run_lines(run, observed, open_run(session, observed))
             view += [output.prose(cluster.headline(observed)), *runs, ""]
@@ -128,7 +129,7 @@ def health(
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
         seen = session.client.observe()
         if any(node.is_unknown for node in seen.nodes):
-            break  # cut short by the deadline: the last one says more
+            break  # the deadline cut this poll short, so the previous poll says more
         observed, verdict = seen, health_of(seen, *_backup_check(session, seen))
     quorum = observed.quorum
     checks = [
@@ -170,7 +171,7 @@ def _show_all(session: Session, *, is_alone: bool) -> None:
 
 
 def _backup_check(session: Session, observed: Observation) -> list[Check]:
-    """Return the check of the last backup, if the context says how old it may be."""
+    """Return the check of the last backup, if the context sets a maximum age for backups."""
     max_age_s = session.settings.backup_max_age_s
     if max_age_s is None or not observed.statuses:
         return []

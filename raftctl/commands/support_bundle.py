@@ -1,6 +1,6 @@
 """support-bundle: one archive with what a colleague needs to understand the state of a cluster.
 
-The archive holds only replies without secrets or stored values. It has none of raftctl's own
+The archive holds only replies without secrets or stored values. The archive has none of raftctl's own
 configuration, because the commands of a driver may contain passwords.
 """
 
@@ -55,7 +55,7 @@ def support_bundle(
     if is_piped and sys.stdout.isatty():
         raise usage("cannot write an archive to a terminal (- means standard output)", "name a file, or use a pipe")
     check_absent([] if is_piped else [path], _OTHER_NAME)
-    session.warns_of_credentials = False  # the diagnosis has them
+    session.warns_of_credentials = False  # the diagnosis in the archive reports these problems
     observed = session.client.observe()
     missing: list[str] = []
     parts = dict(_parts(session, observed, missing))

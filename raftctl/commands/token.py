@@ -138,7 +138,7 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
 
 
 def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
-    """Return each credential with the nodes that admit it. `own`: the lines of the tokens file that is here."""
+    """Return each credential with the nodes that admit it. `own` has the lines of the local tokens file."""
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
     compared = session.client.settings(nodes, tag_of(own)) if own else {}

@@ -132,7 +132,8 @@ def _chosen(session: Session, observed: Observation, node: int | None, *, everyw
     """Return the chosen nodes that can be asked.
 
     Raises:
-        CtlError: Both options were given; there is no leader to default to; no engine runs.
+        CtlError: Both `--node` and `--all` were given, there is no leader to use as the default, or no engine
+            runs.
     """
     if everywhere and node is not None:
         raise usage("--node and --all are mutually exclusive")
@@ -155,7 +156,7 @@ def _leader(observed: Observation) -> int:
 
 
 def _leader_or_best(observed: Observation) -> int:
-    """The leader; without one the voter with the longest log, which is the likeliest to win."""
+    """Return the leader. Without a leader, return the voter with the longest log, which is the likeliest to win."""
     if observed.leader is not None:
         return observed.leader.node_id
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]

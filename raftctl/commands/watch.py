@@ -81,7 +81,7 @@ def _show(session: Session, event: Event) -> None:
     fields = dict(event.data)
     if event.kind == "alarm" and fields.get("hint"):
         fields["hint"] = converted(fields, Hinted, f"node {event.node}").advice
-        fields.pop("hint_steps", None)  # `hint_commands` has them, with the options of the cluster
+        fields.pop("hint_steps", None)  # `hint_commands` has the same commands, with the options of the cluster
         line += printable(f" (fix: {output.aim(fields['hint'])!s})") if fields.get("raised", True) else ""
     data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": fields}
     output.show_one_of_many("event", data, output.line(line, tones.get(event.kind, Tone.PLAIN)), name=event.kind)
