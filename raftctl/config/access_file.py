@@ -1,6 +1,6 @@
 """The access file: a context with the CA and one client's credential inside, to hand to a colleague.
 
-It has no paths and no commands of drivers, so importing it can neither read a file nor run anything.
+The file has no paths and no driver commands, so an import can neither read another file nor run anything.
 Source: docs/internals/formats.md.
 """
 
@@ -21,7 +21,7 @@ _MARK: Final = "raftctl-access"
 
 
 class AccessFile(msgspec.Struct, frozen=True, rename="kebab", omit_defaults=True, forbid_unknown_fields=True):
-    """`raftctl_access`: the version of the format. `cacert`, `cert` and `key` are PEM."""
+    """The contents of an access file. `raftctl_access` is the version of the format. `cacert`, `cert` and `key` are PEM."""
 
     raftctl_access: int
     name: str
@@ -43,7 +43,8 @@ def read_access(path: Path) -> AccessFile:
     """Return the contents of an access file.
 
     Raises:
-        CtlError: `not_found_here`; `config`, it is no such file. No message quotes a value.
+        CtlError: `not_found_here` if the file is missing; `config` if it is not an access file. No message
+            quotes a value.
     """
     try:
         document = parse_toml(read_text(path), str(path))

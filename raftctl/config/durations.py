@@ -8,19 +8,20 @@ from raft_engine.common.quantities import DURATION_HINT, seconds
 from raftctl.errors import CtlError
 
 _LONGEST_S: Final = 1e9
-"""Thirty years: as good as no limit, and every clock and socket takes it."""
+"""The longest duration, about thirty years. That is as good as no limit, and every clock and socket accepts it."""
 
 
 def parse_duration(text: str, name: str, *, may_be_zero: bool = False, code: str = "usage") -> float:
-    """Return seconds.
+    """Return a duration in seconds.
 
     Args:
-        name: the option, variable or key that holds it.
-        may_be_zero: 0 has a meaning of its own; elsewhere it leaves no time for anything.
-        code: of the error.
+        name: The option, variable or key that holds the text.
+        may_be_zero: Whether 0 has a special meaning here. Otherwise 0 is refused, as it leaves no time for
+            anything.
+        code: The error code for an invalid duration.
 
     Raises:
-        CtlError: `code`.
+        CtlError: The text is not a valid duration. The error code is `code`.
     """
     try:
         found = min(seconds(text), _LONGEST_S)

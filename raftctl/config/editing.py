@@ -28,7 +28,7 @@ from raftctl.errors import CtlError
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _CURRENT: Final = "current-context"
 _WITHOUT_HEADERS: Final = (tomlkit.items.InlineTable, tomlkit.container.OutOfOrderTableProxy)
-"""What tomlkit makes of `contexts = {…}`, and of several `contexts.NAME.key = …`."""
+"""The types that tomlkit returns for `contexts = {…}`, and for several lines `contexts.NAME.key = …`."""
 
 
 def check_name(name: str) -> str:
@@ -39,7 +39,10 @@ def check_name(name: str) -> str:
 
 @contextmanager
 def _editing(name: str, *, forgets: bool = True, may_be_new: bool = False) -> Iterator[tuple[Path, str, ConfigFile]]:
-    """Yield the file's path, text and meaning under its lock; then forget the context's cluster."""
+    """Lock the configuration file, and yield its path, its text and its parsed contents.
+
+    With `forgets`, the context is unbound from its cluster afterwards.
+    """
     path = config_path()
     with exclusive(path):
         text = text_of(path)
@@ -65,7 +68,7 @@ def use_context(name: str) -> None:
 
 
 def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> bool:
-    """Add a context. It becomes the current one if there is none; return whether it is."""
+    """Add a context, and return whether it is the current context. It becomes current if no other context is."""
     with _editing(name, may_be_new=True) as (path, text, config):
         check_name(name)
         if name in config.contexts and not replace:
@@ -78,7 +81,9 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> boo
 
 
 def change_context(name: str, change: Callable[[ContextEntry], ContextEntry]) -> None:
-    """Change a context as it is now, whatever was read earlier. It stays pinned to its cluster."""
+    """Apply a change to a context as the file has it now, not as it was read earlier. The context stays
+    pinned to its cluster.
+    """
     with _editing(name, forgets=False) as (path, text, config):
         _put(path, text, config, name, change(config.contexts[name]))
 
@@ -105,7 +110,7 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
 
 
 def remove_context(name: str) -> None:
-    """Remove a context. If it was the current one, there is none afterwards."""
+    """Remove a context. If that context was current, there is no current context afterwards."""
     with _editing(name) as (path, text, config):
         current = config.current_context if config.current_context != name else None
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
@@ -128,7 +133,7 @@ def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
 
 
 def _change(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
-    """Make a table say `wanted`, touching only what differs."""
+    """Make a table equal to `wanted`, and change only the keys that differ."""
     for key in [key for key in table if key.replace("_", "-") not in wanted]:
         del table[key]
     for key, value in wanted.items():
@@ -145,8 +150,9 @@ def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
 
 
 def _last_comments(text: str, name: str) -> tuple[str, str]:
-    """Return the comments behind the last table of a context, which are about the next one, and the
-    header of that.
+    """Return the header that follows the last table of a context, and the comments before that header.
+
+    The comments describe the next table, not the context.
     """
     header = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(#.*)?")
     own, comments = False, ""
@@ -174,8 +180,8 @@ def _put_back(text: str, header: str, comments: str) -> str:
 
 
 def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
-    """Write the file, after checking that the new text means `wanted`. A link stays, and what it
-    leads to is changed.
+    """Write the file, after checking that the new text parses to `wanted`. A symbolic link stays, and its
+    target is changed.
     """
     try:
         is_right = parse(text, path) == wanted

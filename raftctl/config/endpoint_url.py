@@ -1,4 +1,4 @@
-"""URLs of management endpoints: what may be typed, and to which host and port one leads."""
+"""The URLs of management endpoints: which forms may be typed, and to which host and port a URL leads."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raft_engine.common.hosts import host_named
 from raftctl.errors import CtlError, usage
 
 MANAGEMENT_PORT: Final = 9101
-"""Of a machine that is named without a port."""
+"""The management port of a machine that is named without a port."""
 ENDPOINT_HINT: Final = (
     "an endpoint is a node's management URL, such as http://127.0.0.1:9101, or a host with port 9101; "
     "to name a context, use -c NAME"
@@ -19,18 +19,19 @@ ENDPOINT_HINT: Final = (
 _URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?")
 
 _ROUTE: Final = re.compile(r"/(?:livez|readyz|metrics|openapi\.json|v1/[a-z][^/]*(?:/.*)?)$")
-"""At the end of a URL that was copied from a request."""
+"""Matches an API route at the end of a URL that was copied from a request."""
 
 
 def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> str:
-    """Return `text` with its scheme, without a slash or a route of the API at its end.
+    """Return `text` as a URL with a scheme, and without a trailing slash or API route.
 
     Args:
-        where: the option, variable or key that holds it.
-        scheme: of a text that has none.
+        where: The option, variable or key that holds the text.
+        scheme: The scheme to use if the text has none.
 
     Raises:
-        CtlError: Usage or config, it is no such URL.
+        CtlError: The text is not the URL of an endpoint. The code is `usage` for an option, otherwise
+            `config`.
     """
     written, separator, rest = text.partition("://")
     whole = f"{written.lower()}://{rest}" if separator else f"{scheme}://{text}"
@@ -53,22 +54,22 @@ def is_bare_host(text: str) -> bool:
 
 
 def with_port(text: str) -> str:
-    """Return a bare host with the usual port, and anything else as it is.
+    """Return a bare host with the default port. Return any other text unchanged.
 
     Raises:
-        CtlError: `usage`, it is not the host of one machine.
+        CtlError: `usage` if the text is not the host of one machine.
     """
     return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}" if is_bare_host(text) else text
 
 
 def machine_host(text: str, where: str) -> str:
-    """Return the name or address of one machine; an IPv6 address in brackets.
+    """Return the name or the address of one machine. An IPv6 address is returned in brackets.
 
     Args:
-        where: the option or argument that holds it.
+        where: The option or argument that holds the text.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the text is not the host of one machine.
     """
     hint = "write a name or an address, as in 10.0.0.1"
     try:
@@ -84,9 +85,7 @@ def machine_host(text: str, where: str) -> str:
 
 
 def _as_sent(url: str) -> str:
-    """Return a URL with the name of its host as the network spells it: `xn--…`. What is none is
-    left as it is.
-    """
+    """Return a URL with its host name in the ASCII form `xn--…`. A URL without a valid host name is returned unchanged."""
     scheme, _, rest = url.partition("://")
     authority, slash, path = rest.partition("/")
     host, colon, port = authority.partition(":")
@@ -97,7 +96,7 @@ def _as_sent(url: str) -> str:
 
 
 def is_loopback(url: str) -> bool:
-    """Return whether a URL leads each machine to itself."""
+    """Return whether a URL has a loopback host, which means a different machine wherever the URL is used."""
     return re.search(r"://(?:127\.|localhost\b|\[::1\])", url) is not None
 
 

@@ -30,18 +30,16 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "DEV_DIR": ("dev below RAFTCTL_STATE", "Directory of the cluster that `raftctl dev up` starts."),
     "COMPLETE_OFFLINE": ("", "`1`: tab completion does not contact nodes."),
 }
-"""By name, without RAFTCTL_: its default, and what it means."""
+"""The default and the meaning of each variable, by the variable's name without RAFTCTL_."""
 
 SECRETS: Final = ("TOKEN", "PASSWORD")
-"""The variables that hold a secret. Each has a twin, NAME_FILE, that names a file with it."""
+"""The variables that hold a secret. For each variable NAME, the variable NAME_FILE may name a file with the secret."""
 
 _OFF: Final = frozenset({"0", "false", "no", "off"})
 
 
 def variable(name: str) -> str | None:
-    """Return the value of RAFTCTL_`name` without white space around it; None: it is not set, or
-    empty.
-    """
+    """Return the value of RAFTCTL_`name` without surrounding white space, or None if the variable is unset or empty."""
     assert name in VARIABLES, name
     return unquoted(os.environ.get(f"RAFTCTL_{name}", "")) or None
 
@@ -52,9 +50,7 @@ def etcdctl_variable(name: str) -> str | None:
 
 
 def unquoted(text: str) -> str:
-    """Return `text` without white space and quotes around it, which Docker's env files and `jq`
-    leave there.
-    """
+    """Return `text` without surrounding white space and quotes. Docker's env files and `jq` leave such quotes in a value."""
     bare = text.strip("\ufeff \t\r\n")
     return bare[1:-1] if len(bare) > 1 and bare[0] == bare[-1] and bare[0] in "\"'" else bare
 

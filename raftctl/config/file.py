@@ -1,5 +1,4 @@
-"""Reads the configuration file: the contexts, and which one is the current. `editing.py` changes
-it.
+"""Reads the configuration file, which has the contexts and names the current context. `editing.py` changes the file.
 
 An unknown key is an error that names the nearest known key.
 Source: docs/configuration.md.
@@ -99,20 +98,20 @@ class ConfigFile(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fie
 
 
 def read_config() -> ConfigFile:
-    """Return the file's contents; no file: no context.
+    """Return the contents of the configuration file. If there is no file, the result has no contexts.
 
     Raises:
-        CtlError: `config`.
+        CtlError: `config` if the file cannot be read or is invalid.
     """
     path = config_path()
     return parse(text_of(path), path)
 
 
 def text_of(path: Path | str) -> str:
-    """Return the text of the file; no file: none.
+    """Return the text of the file, or an empty string if there is no file.
 
     Raises:
-        CtlError: `config`.
+        CtlError: `config` if the file cannot be read.
     """
     try:
         return read_text(path)
@@ -124,7 +123,7 @@ def parse(text: str, path: Path | str) -> ConfigFile:
     """Return the contents of the file at `path`.
 
     Raises:
-        CtlError: `config`.
+        CtlError: `config` if the text is not a valid configuration.
     """
     if not text.strip():
         return ConfigFile()
@@ -165,7 +164,7 @@ def _converted(written: object, kind: type[T], where: str) -> T:
     """Return a table as `kind`.
 
     Raises:
-        CtlError: `config`, naming the key behind `where`.
+        CtlError: `config` if the table does not fit `kind`. The message names `where` and the key.
     """
     if not isinstance(written, dict):
         raise CtlError("config", f"{where.rstrip('. ')} is not a table")
@@ -183,13 +182,14 @@ def _converted(written: object, kind: type[T], where: str) -> T:
 
 
 def _key(key: str) -> str:
-    """Return the name of a key: node.toml has underscores where this file has hyphens."""
+    """Return the name of a key with hyphens. node.toml has underscores where this file has hyphens."""
     return key.replace("_", "-")
 
 
 def _coerced(key: str, value: object) -> object:
-    """Return a value in the type that its key has: a number is a time in seconds, a text may hold
-    several endpoints.
+    """Return a value in the type that its key requires.
+
+    A number is read as a time in seconds, and one string may hold several endpoints.
     """
     if _key(key) in _TIMES and isinstance(value, int | float) and not isinstance(value, bool):
         return str(value)
@@ -199,7 +199,7 @@ def _coerced(key: str, value: object) -> object:
 
 
 def _nearest_hint(unknown: str) -> str:
-    """Return the known key that is nearest to the unknown one."""
+    """Return a hint with the known key that is most similar to the unknown key."""
     known = [field.encode_name for kind in (ConfigFile, ContextEntry, NodeEntry) for field in msgspec.structs.fields(kind)]
     nearest = difflib.get_close_matches(unknown, known, 1)
     return f"did you mean {nearest[0]}?" if nearest else f"known keys are: {', '.join(sorted(set(known)))}"

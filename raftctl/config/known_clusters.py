@@ -1,7 +1,7 @@
 """Remembers which cluster each context has reached, as a configuration file seldom says so.
 
-One JSON file in the state directory. Where it cannot be written, nothing is remembered, and a
-warning says so.
+The data is in one JSON file in the state directory. If that file cannot be written, nothing is remembered,
+and a warning says so.
 """
 
 from __future__ import annotations
@@ -23,12 +23,16 @@ _BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The cluster of a context.
+    """The cluster that a context has reached.
 
-    `nodes`: the node id at each endpoint and member's URL. `lost`: the id of the cluster that the
-    context reached before, if this one began empty in its place. `peers`: the peer URLs of each voter
-    of etcd. `revision`: the highest of etcd that was seen. `went_back`: a lower one was seen since, so
-    `nodes` and `peers` are those of before.
+    Attributes:
+        nodes: The node id at each endpoint and at each member's URL.
+        lost: The id of the cluster that the context reached before, if this cluster started empty in its
+            place.
+        peers: The peer URLs of each voter of etcd.
+        revision: The highest revision of etcd that was seen.
+        went_back: Whether a lower revision was seen later. `nodes` and `peers` then describe the earlier
+            cluster.
     """
 
     id: str
@@ -61,14 +65,16 @@ def known_members() -> list[list[str]]:
 
 
 def unbind(context: str, *, is_same: bool = False) -> None:
-    """Let a context reach any cluster. The URLs of the members stay known until it does: one of
-    them may have lost its disk, and must not begin a second cluster.
+    """Let a context reach any cluster.
 
-    The entry without an id also hides one of version 0.2, which may belong to a context of another
-    file.
+    The members' URLs stay known until the context reaches a cluster, because a member may have lost its disk
+    and must not start a second cluster.
+
+    The new entry, which has no id, also hides any entry of version 0.2. Such an entry may belong to a context
+    of another configuration file.
 
     Args:
-        context: Its name.
+        context: The name of the context.
         is_same: Whether the context stays as it is, and is neither new nor removed.
     """
     known = _read()
@@ -98,12 +104,17 @@ def remember(context: str, cluster: KnownCluster) -> bool:
 
 
 def _key(context: str) -> str:
-    """Links are not followed: a mounted file moves with each update."""
+    """Return the key of a context in the state file: the context's name and the path of the configuration file.
+
+    Symbolic links are not resolved, because the target of a mounted file moves with each update.
+    """
     return f"{context} in {os.fsencode(config_path().absolute()).decode(errors='backslashreplace')}"
 
 
 def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
-    """Whether an entry of version 0.2, which has the name alone as its key, is that of this context."""
+    """Return whether an entry of version 0.2 belongs to this context. The key of such an entry is the
+    context's name alone.
+    """
     entry = read_config().contexts.get(context)
     written = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower()) if entry else []
     places = [url.lower().partition("://")[2].partition("/")[0] for url in cluster.nodes]

@@ -17,10 +17,10 @@ _CLIENT: Final = "healthcheck-client"
 
 
 def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
-    """Return `flags` with what they lack taken from a manifest.
+    """Return `flags`, with the missing values taken from a manifest.
 
     Raises:
-        CtlError: usage, it cannot be read, is not etcd's, or a certificate is missing.
+        CtlError: `usage` if the manifest cannot be read or is not etcd's, or if a certificate is missing.
     """
     if flags.engine is Engine.RAFT:
         raise usage("--from-kubeadm is for etcd", "leave out --engine")

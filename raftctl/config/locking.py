@@ -23,10 +23,10 @@ _held: Final[set[tuple[int, Path]]] = set()
 
 @contextmanager
 def exclusive(path: str | Path) -> Iterator[None]:
-    """Wait for other processes and threads that edit a file, and keep them out. Reentrant.
+    """Lock a file against other processes and threads that edit it, and wait for them if necessary. Reentrant.
 
-    The lock is on the file's directory, as the file itself is replaced. If the directory cannot be
-    opened, the edit goes ahead and reports its own errors. A file system without locks is a warning.
+    The lock is on the file's directory, as the file itself is replaced. If the directory cannot be opened,
+    the edit goes ahead and reports its own errors. On a file system without locks, a warning is shown.
     """
     folder = Path(os.path.realpath(path)).parent
     mine = threading.get_ident(), folder
@@ -50,16 +50,14 @@ def exclusive(path: str | Path) -> Iterator[None]:
 
 
 def inherit(descriptor: int, target: Path) -> None:
-    """Give an open new file the attributes of the file that it will replace, or warn of its new owner."""
+    """Give a new, open file the attributes of the file that it will replace. Warn if the owner cannot be kept."""
     if not keep_attributes(descriptor, target):
         owner = target.stat().st_uid
         warn(f"{target} belonged to user {owner} and now belongs to you; if that user needs it, change it back with chown")
 
 
 def replace_file(target: Path, data: bytes) -> None:
-    """Replace a file at once, with its owner, group and mode. One that is mounted by itself can only be
-    written over.
-    """
+    """Replace a file atomically, and keep its owner, group and mode. A file that is a mount point is overwritten instead."""
     try:
         handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
         try:

@@ -1,8 +1,8 @@
 """Reads and edits the manifest of etcd's static pod.
 
-A member that rejoins needs another `--initial-cluster`. If that edit matches nothing, the member starts
-as a cluster of its own, so the reader and the writer must accept the same forms. Both work on the nodes
-that PyYAML composes. The writer replaces only the text of those nodes, which keeps comments and layout,
+A member that rejoins needs a new value of `--initial-cluster`. If that edit matches nothing, the member
+starts as a cluster of its own, so the reader and the writer must accept the same forms. Both work on the
+nodes that PyYAML composes. The writer replaces only the text of those nodes, which keeps comments and layout,
 and reads its result back.
 Source: Kubernetes' reference of Pod; etcd's server/etcdmain/config.go.
 """
@@ -20,15 +20,15 @@ from raftctl.errors import CtlError, usage
 _BYTES_MAX: Final = 1 << 20
 _AN_OPTION: Final = re.compile(r"--?[a-z]")
 _OF_ETCD: Final = re.compile(r"--?(?:name|data-dir|(?:listen|advertise|initial)-[a-z-]+)(?:=|$)")
-"""Options that show where those of etcd stand, and not those of a shell or another wrapper."""
+"""Matches options that only etcd has. They show which words belong to etcd, and not to a shell or another wrapper."""
 _PLAIN: Final = re.compile(r"--[\w=,:/.@%+\[\]-]*\w")
 
 
 def options_of(words: Sequence[str]) -> Iterator[tuple[str, str, int]]:
     """Yield the name and the value of each option of etcd, and the index of the word that has the value.
 
-    An option that another option follows is a switch, as --client-cert-auth. Only Go's flag package knows
-    which options are switches, and the versions of etcd have different ones.
+    An option that is directly followed by another option counts as a switch, such as --client-cert-auth. A
+    fixed list would not work, because the versions of etcd have different switches.
     """
     at = 0
     while at < len(words):
@@ -60,7 +60,7 @@ class Manifest:
         options: The options of etcd by name, from `command`, `args` and the variables `ETCD_*`.
 
     Raises:
-        CtlError: usage, the text is not YAML.
+        CtlError: `usage` if the text is not YAML.
     """
 
     def __init__(self, data: bytes, where: str) -> None:
@@ -87,7 +87,7 @@ class Manifest:
                 yield _Setting(name.removeprefix("ETCD_").lower().replace("_", "-"), value, _field(variable, "value"))
 
     def on_host(self, option: str) -> str | None:
-        """Return the path on the machine of a directory that an option names; None if no hostPath has it."""
+        """Return the host's path of the directory that an option names, or None if no hostPath contains the directory."""
         path = PurePosixPath(self.options.get(option, ""))
         mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
         mount = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
@@ -100,7 +100,7 @@ class Manifest:
         """Return the manifest with which an empty member joins these members.
 
         Raises:
-            CtlError: refused, the result would not have that effect.
+            CtlError: `refused` if the edited manifest would not have that effect.
         """
         for option in ("config-file", "discovery", "discovery-srv"):
             if self.options.get(option):
@@ -116,7 +116,9 @@ class Manifest:
         return data
 
     def _with(self, wanted: Mapping[str, str]) -> str:
-        """Return the text with these options: replaced where they stand, or added before another option."""
+        """Return the text with these options. An existing option is replaced, and a new option is added
+        before another option.
+        """
         text = self._text
         edits = [
             (one.node.start_mark.index, one.node.end_mark.index, one.node.value.removesuffix(one.value) + wanted[one.name])
@@ -147,7 +149,7 @@ def read_manifest(path: Path) -> Manifest:
     """Return the manifest in a file.
 
     Raises:
-        CtlError: usage, it cannot be read or is not YAML.
+        CtlError: `usage` if the file cannot be read or is not YAML.
     """
     try:
         with path.open("rb") as file:

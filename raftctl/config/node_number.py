@@ -18,7 +18,7 @@ def node_number(typed: str) -> int:
     """Return the id of a node.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the text is not a positive whole number.
     """
     try:
         number = whole_number(typed)

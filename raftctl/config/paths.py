@@ -13,19 +13,17 @@ from raftctl.config.environment import variable
 from raftctl.errors import CtlError
 
 _NO_HOME: Final = Path("/proc/no-home-directory")
-"""For a user without a home, as in many containers: nothing is there, and nothing can be written
-there.
-"""
+"""The home directory of a user who has none, as in many containers. The path does not exist, and cannot be created."""
 
 
 def path_of(text: str, where: str, base: Path | None = None, *, code: str = "config") -> Path:
-    """Return the path that `text` means; a relative one is relative to `base`.
+    """Return the path that `text` names. A relative path is relative to `base`.
 
     Args:
-        where: the option, variable or key that holds it.
+        where: The option, variable or key that holds the text.
 
     Raises:
-        CtlError: `code`.
+        CtlError: The path cannot be expanded. The error code is `code`.
     """
     try:
         return expand(text, base)
@@ -34,23 +32,21 @@ def path_of(text: str, where: str, base: Path | None = None, *, code: str = "con
 
 
 def variable_path(name: str) -> Path:
-    """Return the path in RAFTCTL_`name`, which is set.
+    """Return the path in RAFTCTL_`name`. The variable must be set.
 
     Raises:
-        CtlError: `config`.
+        CtlError: `config` if the path cannot be expanded.
     """
     return path_of(variable(name) or "", f"RAFTCTL_{name}")
 
 
 def config_path() -> Path:
-    """Return where the file is, or would be."""
+    """Return the path of the configuration file, whether or not the file exists."""
     return variable_path("CONFIG") if variable("CONFIG") else _of_user(platformdirs.user_config_path) / "config.toml"
 
 
 def state_path() -> Path:
-    """Return the directory of what this program must remember: journals of runbooks, the local
-    cluster.
-    """
+    """Return the directory for raftctl's own state, such as the journals of runbooks and the local cluster."""
     return variable_path("STATE") if variable("STATE") else _of_user(platformdirs.user_state_path)
 
 

@@ -17,14 +17,14 @@ from raftctl.errors import CtlError
 STANDARD_INPUT: Final = "-"
 """The file name that means standard input."""
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""Enough for a configuration file with thousands of contexts."""
+"""The size limit of a file, which is enough for a configuration with thousands of contexts."""
 
 
 def read_bytes(path: Path | str, limit: int = BYTES_MAX) -> bytes:
     """Return the contents of a file; `-` is standard input.
 
     Raises:
-        OSError: It cannot be read, or has more than `limit` bytes. The rest is then not read.
+        OSError: The file cannot be read, or has more than `limit` bytes. Bytes beyond the limit are not read.
     """
     with contextlib.nullcontext(sys.stdin.buffer) if str(path) == STANDARD_INPUT else Path(path).open("rb") as file:
         data = file.read(limit + 1)
@@ -34,11 +34,11 @@ def read_bytes(path: Path | str, limit: int = BYTES_MAX) -> bytes:
 
 
 def read_text(path: Path | str) -> str:
-    """Return the text of a file, in whichever way it was saved.
+    """Return the text of a file, in whichever encoding the file was saved.
 
     Raises:
         FileNotFoundError: There is no such file.
-        CtlError: `config`, it cannot be read.
+        CtlError: `config` if the file cannot be read.
     """
     try:
         data = read_bytes(path)
@@ -53,7 +53,7 @@ def decoded(data: bytes, name: str) -> str:
     """Return the text of a file named `name`.
 
     Raises:
-        CtlError: `config`, naming line and character.
+        CtlError: `config` if the data cannot be decoded. The message names the line and the character.
     """
     with as_config_error():
         return common.decode(data, name)
@@ -63,7 +63,7 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return a TOML document.
 
     Raises:
-        CtlError: `config`, naming the line.
+        CtlError: `config` if the text is not valid TOML. The message names the line.
     """
     with as_config_error():
         return common.parse_toml(text, name)
@@ -71,10 +71,10 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def as_config_error() -> Iterator[None]:
-    """Turn the errors of the shared readers into those of raftctl.
+    """Turn the errors of the shared readers into `CtlError`.
 
     Raises:
-        CtlError: `config`, a reader of `raft_engine.common` cannot use a file.
+        CtlError: `config` if a reader of `raft_engine.common` cannot use a file.
     """
     try:
         yield

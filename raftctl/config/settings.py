@@ -1,9 +1,8 @@
-"""The settings of a command. An option takes precedence over RAFTCTL_*, that over the context, that
-over the default.
+"""The settings of a command. The order of precedence is: option, RAFTCTL_* variable, context, default.
 
-The configuration file is read only when a setting needs it, so that `version` and `context add`
-work with a broken one. A token comes from a file or the environment, never from an option, as every
-user of a machine can see command lines.
+The configuration file is read only when a setting needs it, so that `version` and `context add` work with a
+broken file. A token comes from a file or the environment, never from an option, as every user of a machine
+can see command lines.
 Source: docs/configuration.md.
 """
 
@@ -51,14 +50,14 @@ class ColorChoice(enum.StrEnum):
 
 
 class Engine(enum.StrEnum):
-    """What the cluster runs."""
+    """The software that the cluster runs."""
 
     RAFT = "raft"
     ETCD = "etcd"
 
 
 class Flags(NamedTuple):
-    """The common options as they were typed; None or empty: not given."""
+    """The common options as they were typed. An option that was not given is None or empty."""
 
     context: str | None = None
     endpoint: Sequence[str] = ()
@@ -80,19 +79,17 @@ class Flags(NamedTuple):
     verbose: bool = False
     progress: bool = False
     is_fix: bool = False
-    """`doctor --fix` runs the command. No option sets this."""
+    """Whether `doctor --fix` runs the command. No option sets this field."""
     engine: Engine | None = None
     user: str | None = None
     password_file: Path | None = None
 
     def over(self, lower: Flags) -> Flags:
-        """Return these options; those not given come from `lower`, the options before the
-        command.
-        """
+        """Return these options, with any missing option taken from `lower`, the options before the command."""
         return lower.but(**{name: value for name, value in self._asdict().items() if value not in (None, False, (), [])})
 
     def but(self, **changes: Any) -> Self:
-        """Return these options with some changed."""
+        """Return a copy of these options with some values changed."""
         return self._replace(**changes)
 
 
@@ -112,23 +109,24 @@ class Settings:
     """All settings, each resolved on first use.
 
     Raises:
-        CtlError: `config`, usage.
+        CtlError: `config` or `usage` if a setting is invalid.
     """
 
     def __init__(self, flags: Flags, config: ConfigFile | None = None) -> None:
-        """
+        """Create the settings from the typed options.
+
         Args:
-            config: the configuration file, if it was read already.
+            config: The configuration file, if it was read already.
         """
         self.flags = flags
         self._config = config
 
     def check(self) -> None:
-        """Check what a command may need only after it has changed something, and the durations on
-        the command line.
+        """Check the durations on the command line, and the settings that a command may first use after it has
+        made a change.
 
         Raises:
-            CtlError: `config`, usage.
+            CtlError: `config` or `usage` if a setting is invalid.
         """
         _ = self.output, self.color
         for name in ("context", "confirm", "reason"):
@@ -144,8 +142,11 @@ class Settings:
 
     @functools.cached_property
     def context_name(self) -> str | None:
-        """None: endpoints were given, or there is no current context. An endpoint on the command
-        line excludes the context, so that its token is not sent to other hosts."""
+        """The name of the context, or None if endpoints were given or there is no current context.
+
+        An endpoint on the command line excludes the context, so that the context's token is not sent to other
+        hosts.
+        """
         named = self.flags.context
         if named is None and not self.flags.endpoint:
             named = variable("CONTEXT")
@@ -200,13 +201,15 @@ class Settings:
 
     @functools.cached_property
     def bare_hosts(self) -> dict[str, str]:
-        """The endpoints that were written without a scheme and a port, by their URLs with the usual port."""
+        """The endpoints that were written without a scheme and a port. The key is each endpoint's URL with
+        the default port.
+        """
         chosen = () if self.engine is Engine.ETCD else self._chosen_endpoints()[0]
         return {url: text for text, url in zip(chosen, self.endpoints, strict=False) if is_bare_host(text)} if chosen else {}
 
     @property
     def endpoints_or_none(self) -> tuple[str, ...]:
-        """The endpoints, for a command that also works without any."""
+        """The endpoints, for a command that also works without endpoints."""
         return self.endpoints if self._chosen_endpoints()[0] else ()
 
     @functools.cached_property
@@ -214,8 +217,8 @@ class Settings:
         """Whether every node is asked over TLS: an endpoint is https, or an option or the context
         names certificates.
 
-        A variable may be meant for other clusters, so it decides about endpoints without a scheme
-        only.
+        An environment variable may be intended for other clusters, so a variable affects only endpoints
+        without a scheme.
         """
         if any(url.lower().startswith("https:") for url in self._chosen_endpoints()[0]):
             return True
@@ -224,16 +227,19 @@ class Settings:
 
     @property
     def may_mean_plaintext(self) -> bool:
-        """Whether certificates stand beside endpoints that are all written `http://`. Options that
-        add certificates to a context's endpoints ask for TLS, though.
+        """Whether certificates are configured although every endpoint is written with `http://`.
+
+        The result is false if options add the certificates to a context's endpoints, because such options ask
+        for TLS.
         """
         adds_certificates = self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES)
         is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints()[0])
         return self.always_tls and is_plain and not adds_certificates and bool(self.endpoints_or_none)
 
     def use_plaintext(self) -> None:
-        """Use the endpoints as they are written. The token stays back: with certificates it never
-        travels without TLS.
+        """Use the endpoints without TLS, as they are written.
+
+        The token is dropped: if certificates are configured, the token is never sent without TLS.
         """
         self.endpoints = tuple(f"http:{url.partition(':')[2]}" for url in self.endpoints)
         self.always_tls, self.token = False, None
@@ -244,7 +250,7 @@ class Settings:
         return self.context is not None and self._chosen_endpoints()[0] == _parts(" ".join(self.context.endpoints))
 
     def _chosen_endpoints(self) -> tuple[Sequence[str], str]:
-        """Return the endpoints as written, and where."""
+        """Return the endpoints as they were written, and the option, variable or key that holds them."""
         if self.flags.endpoint:
             return [url for given in self.flags.endpoint for url in _parts(given) or [given]], "--endpoint"
         from_env = None if self.flags.context else variable("ENDPOINT")
@@ -269,7 +275,7 @@ class Settings:
         return None if entry is None else Written(entry, self._key(name))
 
     def _of_etcdctl(self, name: str) -> Written | None:
-        """Return a setting from the variable of etcdctl. They count for etcd without a context."""
+        """Return a setting from etcdctl's environment variable. These variables apply only to etcd without a context."""
         text = etcdctl_variable(name.upper())
         if text is None or self.context is not None or self.engine is not Engine.ETCD:
             return None
@@ -290,7 +296,7 @@ class Settings:
 
     @property
     def output_of_errors(self) -> OutputFormat:
-        """The same; a table if the format itself is the error."""
+        """The output format for errors: `output`, or a table if the format setting itself is invalid."""
         try:
             return self.output
         except CtlError:
@@ -298,9 +304,7 @@ class Settings:
 
     @functools.cached_property
     def context_or_none(self) -> ContextEntry | None:
-        """The context, None if it cannot be read: errors must be printed even if they are about the
-        configuration.
-        """
+        """The context, or None if the context cannot be read. Errors about the configuration must be printable too."""
         try:
             return self.context
         except CtlError:
@@ -312,7 +316,9 @@ class Settings:
 
     @functools.cached_property
     def poll_timeout_s(self) -> float:
-        """Timeout for a status poll of several nodes: shorter, unless a request timeout was set."""
+        """The timeout for a status poll of several nodes. It is shorter than a request's, unless a request
+        timeout was set.
+        """
         return self._duration("request_timeout", POLL_TIMEOUT_S)
 
     def timeout_s(self, default_s: float) -> float:
@@ -321,7 +327,7 @@ class Settings:
 
     @property
     def backup_max_age_s(self) -> float | None:
-        """How old the last backup may be; None: the context does not say."""
+        """The maximum age of the last backup, or None if the context sets no maximum."""
         written = self.context.backup_max_age if self.context else None
         return None if written is None else parse_duration(written, self._key("backup_max_age"), code="config")
 
@@ -346,7 +352,7 @@ class Settings:
 
     @functools.cached_property
     def engine(self) -> Engine:
-        """What the cluster runs. The variable counts for endpoints without a context only."""
+        """The software that the cluster runs. The environment variable applies only if there is no context."""
         if self.flags.engine is not None:
             return self.flags.engine
         if self.context is not None:
@@ -361,10 +367,10 @@ class Settings:
 
     @property
     def password(self) -> str:
-        """The password of that user.
+        """The password of the etcd user.
 
         Raises:
-            CtlError: `config`, there is none.
+            CtlError: `config` if no password is configured.
         """
         from_env = variable("PASSWORD")
         path = self._path("password_file")
@@ -392,7 +398,7 @@ class Settings:
 
     @property
     def key(self) -> Path | None:
-        """The key as named, else the file beside the certificate that `raftctl cert` writes."""
+        """The key file that was named, otherwise the key file that `raftctl cert` writes next to the certificate."""
         named, cert = self._path("key"), self.cert
         if named is not None or cert is None:
             return named
@@ -414,7 +420,7 @@ class Settings:
 
     @property
     def color_of_errors(self) -> ColorChoice:
-        """The same; automatic if the choice itself is the error."""
+        """The colour choice for errors: `color`, or automatic if the colour setting itself is invalid."""
         try:
             return self.color
         except CtlError:
@@ -430,10 +436,10 @@ class Settings:
 
 
 def _one_of(kind: type[Choice], written: Written) -> Choice:
-    """Return the member of an enumeration, in any case.
+    """Return the member of an enumeration, ignoring upper and lower case.
 
     Raises:
-        CtlError: Naming the members.
+        CtlError: The text names no member. The error lists the members.
     """
     try:
         return kind(written.text.strip().lower())
@@ -463,7 +469,7 @@ def _one_token(text: str, where: str) -> str:
     """Return the token in `text`.
 
     Raises:
-        CtlError: `config`; never quotes it.
+        CtlError: `config` if the text is not a valid token. The message never quotes the text.
     """
     token = unquoted(text).removeprefix("Bearer ").strip()
     if not token or not token.isascii() or not token.isprintable() or " " in token:
