@@ -2,10 +2,10 @@
 
     ca.crt  ca.key  node-1.crt  node-1.key  client-alice.crt  client-alice.key  tokens
 
-`raftctl cluster new` puts a directory for each machine beside it, `DOMAIN-ID`. That directory has the only copy
-of its node's key. Its copies of the node's certificate, `ca.crt` and `tokens` are kept up to date.
-A new CA is listed in `ca.crt` before the earlier one, which stays trusted until it is
-dropped.
+`raftctl cluster new` creates a directory `DOMAIN-ID` for each machine, next to the certificate directory. A
+machine's directory has the only copy of its node's key. The machine's copies of the node's certificate,
+`ca.crt` and `tokens` are kept up to date. A new CA is listed in `ca.crt` before the earlier CA, which stays
+trusted until it is dropped.
 Source: docs/security.md.
 """
 
@@ -49,16 +49,20 @@ _CLIENT: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?")
 
 
 class Wanted(NamedTuple):
-    """A certificate to make. `hosts` empty, `days` None: those of the one that is renewed."""
+    """A certificate to create. If `hosts` is empty or `days` is None, the value comes from the certificate
+    that is renewed.
+    """
 
     stem: str
-    """`node-1`, `client-alice`: how its files begin, and its name in the domain."""
+    """The base name of the certificate's files, such as `node-1` or `client-alice`. It is also the name
+    within the domain.
+    """
     hosts: tuple[str, ...]
     days: int | None
     role: str = ""
-    """The role that a client gets in the tokens file; empty: the file stays as it is."""
+    """The role that a client gets in the tokens file. If the role is empty, the file is not changed."""
     has_new_id: bool = False
-    """Whether a client's certificate is a second credential, and not a renewal of the present one."""
+    """Whether a client's certificate is a second credential, and not a renewal of the present certificate."""
 
     @property
     def is_node(self) -> bool:
@@ -81,7 +85,7 @@ def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
     """Return the description of a client's certificate.
 
     Raises:
-        CtlError: `usage`, it can be no part of a DNS name.
+        CtlError: `usage` if the name cannot be part of a DNS name, or is the name of a node.
     """
     lowered = name.lower()
     if _CLIENT.fullmatch(lowered) is None or lowered.startswith("node-"):
@@ -91,10 +95,11 @@ def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
 
 
 class CertificateFolder:
-    """`dry_run`: everything is checked, and nothing is written.
+    """The certificate directory of a cluster. With `dry_run`, everything is checked and nothing is written.
 
     Raises:
-        CtlError: `config`, a file in it cannot be used; `refused`, one exists.
+        CtlError: `config` if a file in the directory cannot be used; `refused` if a file to be created
+            exists.
     """
 
     def __init__(self, path: Path, *, dry_run: bool = False) -> None:
@@ -104,7 +109,7 @@ class CertificateFolder:
         self._pending: dict[Path, NewFile] | None = None
         """The files of a `together` block."""
         self._obsolete: list[Path] = []
-        """The files and empty directories that are deleted at its end."""
+        """The files and empty directories that are deleted at the end of a `together` block."""
 
     def certificate(self, stem: str) -> Path:
         return self.path / f"{stem}.crt"
@@ -119,7 +124,7 @@ class CertificateFolder:
     # -- the authority -----------------------------------------------------------------------------
 
     def make_authority(self, domain: str | None, days: int = AUTHORITY_DAYS, *, renew: bool = False) -> Made:
-        """Make a CA. Renewed, it has a new key, and the earlier ones stay trusted."""
+        """Create a CA. A renewed CA has a new key, and the earlier CAs stay trusted."""
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
         hint = Advice("to create a new CA, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
@@ -133,8 +138,9 @@ class CertificateFolder:
         return Made(certificate, key, read_certificates(pair.certificate)[0])
 
     def drop_earlier_authorities(self) -> Sequence[Certificate]:
-        """Trust the latest CA alone; return the others. Refused while one of them signed a
-        certificate in the directory.
+        """Trust only the latest CA, and return the dropped CAs.
+
+        The call is refused while a certificate in the directory is signed by an earlier CA.
         """
         path = self.certificate(_AUTHORITY)
         _latest, *earlier = certificates_in(path)
@@ -182,9 +188,9 @@ class CertificateFolder:
         return made
 
     def put_machine(self, cluster: str, machine: Machine, days: int | None) -> Path:
-        """Make the directory of a machine, or give the one that is here other addresses; return the directory.
+        """Create the directory of a machine, or give an existing directory new addresses. Return the directory.
 
-        It must be called in a `together` block.
+        The method must be called in a `together` block.
         """
         stem = f"node-{machine.node_id}"
         place = self._place_of(stem)
@@ -207,7 +213,7 @@ class CertificateFolder:
         return place
 
     def move_machine(self, machine: Machine) -> Path:
-        """Write other addresses into the node.toml of a machine's directory, and return that file."""
+        """Write new addresses into the node.toml of a machine's directory, and return that file."""
         path = self.machines[f"node-{machine.node_id}"] / SETTINGS_FILE
         self.write([NewFile(path, with_addresses(read_text(path), machine).encode(), PUBLIC)], replaces=True)
         return path
@@ -225,7 +231,7 @@ class CertificateFolder:
 
     @cached_property
     def machines(self) -> dict[str, Path]:
-        """The directories of machines that are still beside this one, by `node-ID`."""
+        """The machines' directories that are still next to the certificate directory, by `node-ID`."""
         found = {}
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
@@ -252,7 +258,10 @@ class CertificateFolder:
             raise CtlError("config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_of(error)) from error
 
     def _days(self, wanted: Wanted) -> int:
-        """Return the lifetime of the certificate that is renewed, unless the end of its CA cut that short."""
+        """Return the lifetime in days of the certificate that is renewed.
+
+        Return the default if there is no such certificate, or if the expiry of its CA shortened the lifetime.
+        """
         with suppress(CtlError):
             present = certificates_in(self.certificate(wanted.stem))[0]
             if present.not_after not in {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}:
@@ -283,8 +292,8 @@ class CertificateFolder:
     def _credential(self, wanted: Wanted, own: str) -> str:
         """Return the DNS name with a client's id.
 
-        A renewal keeps the id, so that the nodes need no new tokens file. An id is never kept if it
-        was revoked, and never gets a role again once its line is gone.
+        A renewal keeps the id, so that the nodes need no new tokens file. A revoked id is never kept. An id
+        whose line was removed from the tokens file never gets a role again.
         """
         present = self.certificate(wanted.stem)
         earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
@@ -303,7 +312,7 @@ class CertificateFolder:
         return "use the ca.crt and ca.key that were created together"
 
     def _hosts(self, wanted: Wanted, domain: str) -> list[str]:
-        """Return the hosts of a node, and those that every machine calls itself."""
+        """Return the hosts of a node, together with the loopback names that every machine has."""
         hosts = list(wanted.hosts)
         present = self.certificate(wanted.stem)
         if not hosts and present.exists():
@@ -346,7 +355,7 @@ class CertificateFolder:
         return any(text.startswith(REVOKED) and text.rstrip().endswith(endings) for text, _ in read_lines(self.tokens_file))
 
     def _admit(self, clients: Sequence[tuple[Wanted, Certificate]]) -> None:
-        """Give each certificate one line, with its id. A line with only its owner's name goes."""
+        """Give each certificate one line with its id in the tokens file. Remove any line that has only the owner's name."""
         if clients:
             hosts = {host for _wanted, about in clients for host in about.hosts}
             new = [TokenLine(one.role, one.stem.removeprefix("client-"), host=about.hosts[1]) for one, about in clients]
@@ -355,10 +364,10 @@ class CertificateFolder:
     def change_tokens(
         self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = (), revoke: Sequence[TokenLine] = ()
     ) -> None:
-        """Rewrite the tokens file, once in a `together` block. Its other lines stay as they are.
+        """Rewrite the tokens file, at most once in a `together` block. The file's other lines stay as they are.
 
         Args:
-            revoke: These lines are dropped, too; that of a certificate stays as a comment.
+            revoke: Further lines to drop. The line of a revoked certificate stays as a comment.
         """
         lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
         kept = [text for text, client in lines if client not in drop and client not in revoke]
@@ -369,10 +378,10 @@ class CertificateFolder:
 
     @contextmanager
     def together(self) -> Iterator[list[Callable[[], None]]]:
-        """Write the files of the block at its end, all or none; other commands wait meanwhile.
+        """Write the files of the block atomically when the block ends. Other commands wait meanwhile.
 
         Yields:
-            A list for calls that must succeed before any file gets its name.
+            A list for calls that must succeed before any file gets its final name.
         """
         first: list[Callable[[], None]] = []
         is_new = not self.path.exists()
@@ -387,7 +396,7 @@ class CertificateFolder:
                 self._pending, self._obsolete = None, []
                 if is_new:
                     with suppress(OSError):
-                        self.path.rmdir()  # only if it is empty, after a failure
+                        self.path.rmdir()  # removes the directory only if a failure left it empty
 
     def _delete_obsolete(self) -> None:
         for path in self._obsolete:
@@ -420,7 +429,7 @@ class CertificateFolder:
         return sorted(int(file.stem[5:]) for file in self.files() if re.fullmatch("node-[0-9]+", file.stem))
 
     def hosts_of(self, stem: str) -> list[str]:
-        """Return the hosts in a node's certificate; those that every machine calls itself come last."""
+        """Return the hosts in a node's certificate. The loopback names come last."""
         return sorted(certificates_in(self.certificate(stem))[0].names[1:], key=_THIS_MACHINE.__contains__) or ["localhost"]
 
     def files(self) -> list[Path]:
@@ -437,7 +446,7 @@ def checked_domain(text: str) -> str:
     """Return the domain in lower case.
 
     Raises:
-        CtlError: `usage`, it is no DNS name.
+        CtlError: `usage` if the text is not a DNS name.
     """
     domain = text.strip().lower()
     if not is_domain(domain):
@@ -449,7 +458,7 @@ def certificates_in(path: Path) -> Sequence[Certificate]:
     """Return the certificates of a file.
 
     Raises:
-        CtlError: `config`.
+        CtlError: `config` if the file cannot be read as certificates.
     """
     with as_config_error():
         return read_credentials(None, None, path).authorities

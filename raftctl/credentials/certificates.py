@@ -1,6 +1,6 @@
 """Makes certificates.
 
-A certificate of a node is for both sides of a connection between nodes, and for the management
+A node uses one certificate as client and as server of connections between nodes, and for its management
 endpoint. Keys are on the curve P-256.
 Source: RFC 5280, 4.2 (extensions); docs/security.md (names).
 """
@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 _EARLIER: Final = dt.timedelta(hours=1)
-"""The clocks of other machines may be behind."""
+"""Certificates are backdated by this time, because the clocks of other machines may be behind."""
 _COMMON_NAME_MAX: Final = 64
-"""Characters (RFC 5280, appendix A.1)."""
+"""The length limit of a common name, in characters (RFC 5280, appendix A.1)."""
 
 
 class Pair(NamedTuple):
@@ -44,9 +44,9 @@ class ExpiredError(UnusableError):
 
 
 def new_authority(domain: str, days: int) -> Pair:
-    """Return a CA for the nodes and clients of one domain, which is its alternative name.
+    """Return a CA for the nodes and clients of one domain. The domain is the CA's subject alternative name.
 
-    Its common name ends with a part of its key's identifier, as a domain may have had several.
+    The common name ends with a part of the key identifier, because a domain may have had several CAs.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
@@ -60,11 +60,11 @@ def new_authority(domain: str, days: int) -> Pair:
 
 
 def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days: int) -> Pair:
-    """Return a certificate of the CA; it never outlasts the CA.
+    """Return a certificate that the CA has signed. The certificate never expires later than the CA.
 
     Args:
-        names: hosts and addresses; the first one names it.
-        serves: for a node, not only for a client.
+        names: The host names and addresses. The first name is the common name.
+        serves: Whether the certificate is for a node, which is a server as well as a client.
 
     Raises:
         UnusableError: The CA cannot sign.
@@ -84,10 +84,10 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
 
 
 def first_of(pem: bytes) -> bytes:
-    """Return the first certificate of a file alone.
+    """Return only the first certificate of a PEM file.
 
     Raises:
-        ValueError: It is not valid.
+        ValueError: The data has no valid certificate.
     """
     return x509.load_pem_x509_certificates(pem)[0].public_bytes(serialization.Encoding.PEM)
 

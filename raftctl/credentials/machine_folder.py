@@ -15,7 +15,7 @@ from raftctl.errors import CtlError, usage
 
 SETTINGS_FILE: Final = "node.toml"
 _RAFT_BELOW: Final = 2000
-"""The raft port is this much below the management port, unless that would be a privileged one."""
+"""The raft port is this much below the management port, unless the result would be a privileged port."""
 _UNPRIVILEGED: Final = 1024
 _TYPED: Final = re.compile(
     r"(?:([0-9]{1,18})=)?(\[[^\]]+\]|[^:/=]+|[^/=]*::[^/=]*|(?:\w+:){7}\w+)(?::([0-9]{1,5})(?::([0-9]{1,5}))?)?"
@@ -23,7 +23,7 @@ _TYPED: Final = re.compile(
 
 
 class Machine(NamedTuple):
-    """One node. `node_id` 0: none was chosen yet. `host`: an IPv6 address is in brackets."""
+    """The machine of one node. `node_id` is 0 until an id is chosen. In `host`, an IPv6 address is in brackets."""
 
     node_id: int
     host: str
@@ -49,7 +49,7 @@ class Machine(NamedTuple):
 
     @property
     def short(self) -> str:
-        """The machine as commands name it: with its port only if that is not the usual one."""
+        """The machine as commands name it. The port is included only if it is not the default port."""
         return self.place[0] if self.management_port == MANAGEMENT_PORT else self.management
 
     @property
@@ -66,7 +66,7 @@ def parse_machine(text: str) -> Machine:
     """Return the parts of `[ID=]HOST[:PORT[:RAFT-PORT]]`.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if the text does not have that form.
     """
     found = _TYPED.fullmatch(text.strip().removeprefix("https://").rstrip("/"))
     if found is not None:
@@ -86,7 +86,7 @@ def parse_machine(text: str) -> Machine:
 def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> str:
     """Return the text of node.toml. Its paths are relative, so that the directory can be moved.
 
-    With `advertises`, a node with an IPv4 address listens on all addresses too, as one with a name does.
+    With `advertises`, a node with an IPv4 address listens on all addresses too, like a node with a host name.
     """
     listen, advertise = machine, ""
     if not _is_address(machine.host) or (

@@ -15,7 +15,7 @@ from raftctl.errors import CtlError
 
 
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
-    """Return the context that `cluster new` made for a folder: it has the cluster's name, and trusts its CA."""
+    """Return the context that `cluster new` made for a directory. That context has the cluster's name and trusts its CA."""
     try:
         domain, authority = folder.domain, folder.certificate("ca").resolve()
         for name, entry in read_config().contexts.items():
@@ -43,7 +43,7 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
 
 
 def machines_in_use(folder: CertificateFolder) -> list[Machine]:
-    """Return the machines without those of former members, which the context has dropped."""
+    """Return the machines, except the machines of former members, which the context has dropped."""
     machines = machines_of(folder).values()
     latest, endpoints = {one.place: one for one in machines}, _endpoints(folder)
     if endpoints and all(place in latest for place in endpoints):
@@ -57,14 +57,16 @@ def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
 
 
 def copy_to(folder: CertificateFolder, machine: Machine, files: Sequence[Path]) -> Command | None:
-    """Return the command that copies files into a machine's directory; None: its node reads them where they are."""
+    """Return the command that copies files into a machine's directory, or None if the node reads the files
+    where they are.
+    """
     if not files or (machine.is_local and f"node-{machine.node_id}" in folder.machines):
         return None
     return OtherCommand("scp", *files, f"{machine.host}:{folder.domain}-{machine.node_id}/")
 
 
 def copies(folder: CertificateFolder, files_for: Callable[[Machine], Sequence[Path]]) -> Advice | None:
-    """Return the commands that copy files to the nodes; None: `cluster new` did not lay out the machines."""
+    """Return the commands that copy files to the nodes, or None if `cluster new` did not set up the machines."""
     if context_of(folder) is None and not folder.machines:
         return None
     return Advice(*(copy_to(folder, one, files_for(one)) for one in machines_in_use(folder)))

@@ -1,7 +1,7 @@
-"""Decides what the hosts typed for `cluster new` mean: further machines, or a correction of earlier ones.
+"""Decides what the hosts typed for `cluster new` mean: further machines, or a correction of earlier machines.
 
-A machine can be corrected until its node has been a member. `ID=HOST` corrects one. Hosts without ids
-correct the whole list if they evidently repeat it; otherwise they are further machines, so that a
+A machine can be corrected until its node has been a member. `ID=HOST` corrects one machine. Hosts without ids
+correct the whole list if they evidently repeat the list. Otherwise the hosts are further machines, so that a
 script may name one machine at a time.
 """
 
@@ -17,7 +17,7 @@ def check_distinct(typed: Sequence[Machine]) -> None:
     """Refuse an address or an id that is named twice.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if there is a duplicate.
     """
     addresses = [address for one in typed for address in (one.management, one.raft)]
     ids = [one.node_id for one in typed if one.node_id]

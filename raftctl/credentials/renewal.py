@@ -23,15 +23,15 @@ def renewing(stem: str, folder: Path) -> Command:
 
 
 def folder_of(authority: Path | None) -> Path:
-    """Return the directory with the CA's key, if that is beside its certificate, else the
-    default.
-    """
+    """Return the directory of the CA's certificate if the CA's key is there too, otherwise the default directory."""
     return authority.parent if authority is not None and (authority.parent / "ca.key").exists() else Path(FOLDER)
 
 
 def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> Advice:
-    """Return how to renew a certificate that is in use: a command can do that only on the machine
-    with the CA's key. raftctl issues no certificates for etcd, even if their files have the same names.
+    """Return how to renew a certificate that is in use.
+
+    A command can renew the certificate only on the machine with the CA's key. raftctl issues no certificates
+    for etcd, even if etcd's files have the same names.
     """
     if is_of_etcd or _MADE_HERE.fullmatch(path.stem) is None:
         return Advice(f"renew {path} with the tool that issued it")

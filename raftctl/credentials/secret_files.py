@@ -1,8 +1,8 @@
-"""Writes keys, certificates and tokens: several files together, and never half of one.
+"""Writes keys, certificates and tokens. Several files are written together, and no file is ever left incomplete.
 
-Everything is on the disk under other names first, so that a full disk leaves the old files in
-place. What exists is kept unless it is to be replaced. A replaced file keeps its owner, group and
-mode, and a link to it stays a link.
+All files are written under temporary names first, so that a full disk leaves the old files in place. An
+existing file is kept unless the caller asks to replace it. A replaced file keeps its owner, group and mode,
+and a link to it stays a link.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def check_absent(paths: Sequence[Path], hint: Hint) -> None:
     """Check that none of the files exists.
 
     Raises:
-        CtlError: `refused`, naming the files that exist.
+        CtlError: `refused` if any file exists. The message names those files.
     """
     found = [path for path in paths if os.path.lexists(path)]
     if found:
@@ -49,14 +49,15 @@ def check_absent(paths: Sequence[Path], hint: Hint) -> None:
 def write(
     files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "", first: Sequence[Callable[[], None]] = ()
 ) -> None:
-    """Write the files; their directories are made for this user alone.
+    """Write the files. Missing directories are created so that only this user can access them.
 
     Args:
-        hint: for files that exist.
-        first: called when everything is on the disk; if one fails, no file is written.
+        hint: The hint for the error if a file exists.
+        first: Functions that are called once all temporary files are written. If a function fails, no file is
+            written.
 
     Raises:
-        CtlError: `refused`, a file exists; target_failed, it cannot be written.
+        CtlError: `refused` if a file exists; `target_failed` if a file cannot be written.
     """
     if not replaces:
         check_absent([file.path for file in files], hint)
@@ -86,12 +87,14 @@ def write(
                 draft.unlink()
         for directory in new_directories:
             with contextlib.suppress(OSError):
-                directory.rmdir()  # only an empty one, after a failure
+                directory.rmdir()  # removes the directory only if a failure left it empty
 
 
 def _behind_link(path: Path) -> Path:
-    """Return the file that a link leads to. Another user's link leads only to that user's own files,
-    so that it cannot make root overwrite any other.
+    """Return the file that a symbolic link leads to.
+
+    Another user's link is followed only to that user's own files, so that the link cannot make root overwrite
+    other files.
     """
     with contextlib.suppress(OSError):
         if path.is_symlink() and path.lstat().st_uid in {0, os.geteuid(), path.stat().st_uid}:
@@ -100,7 +103,7 @@ def _behind_link(path: Path) -> Path:
 
 
 def _write_one(path: Path, file: NewFile) -> None:
-    path.unlink(missing_ok=True)  # of a process with the same id that was killed
+    path.unlink(missing_ok=True)  # a killed process with the same pid may have left this file
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
         inherit(descriptor, file.path)
@@ -110,7 +113,7 @@ def _write_one(path: Path, file: NewFile) -> None:
 
 
 def _put(draft: Path, path: Path, *, replaces: bool) -> None:
-    """Give a file its name.
+    """Give a temporary file its final name.
 
     Raises:
         FileExistsError: The name is taken.

@@ -1,10 +1,10 @@
-"""Generates bearer tokens, and reads the file by which nodes know them.
+"""Generates bearer tokens, and reads the tokens file with which nodes recognise them.
 
 Nodes keep the hash alone. A token has 256 random bits, so a fast hash is sufficient.
 
-A client certificate has two DNS names: that of its owner, `client-bob.orders`, and one with a random
-id, `5f3a9c1e.client-bob.orders`. The file admits the second, so a line that was removed never comes
-back with the owner's name. Nodes of every version enforce that, as they only compare DNS names.
+A client certificate has two DNS names: the owner's name, `client-bob.orders`, and a name with a random id,
+`5f3a9c1e.client-bob.orders`. The file admits the second name, so a new certificate of the same owner never
+re-admits a revoked certificate. Nodes of every version enforce that, as they only compare DNS names.
 Source: docs/security.md (tokens).
 """
 
@@ -23,13 +23,13 @@ from raftctl.errors import CtlError, usage
 
 TOKENS_FILE: Final = "tokens"
 REVOKED: Final = "# revoked: "
-"""Stands before the line of a revoked certificate. Nodes skip it as a comment."""
+"""The prefix of the line of a revoked certificate. Nodes skip such a line as a comment."""
 _BYTES: Final = 32
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
 
 class Token(NamedTuple):
-    """`line`: for the tokens file of the nodes."""
+    """A new bearer token. `line` is the token's line for the tokens file of the nodes."""
 
     secret: str
     line: TokenLine
@@ -39,7 +39,7 @@ def check_role(role: str) -> None:
     """Check that a role exists.
 
     Raises:
-        CtlError: `usage`.
+        CtlError: `usage` if there is no such role.
     """
     if role not in ROLES:
         raise usage(f"there is no role {role!r}", f"roles: {', '.join(ROLES)}, each with the rights of those before it")
@@ -55,15 +55,15 @@ def with_new_id(owner: str) -> str:
 
 
 def has_id(host: str) -> bool:
-    """Return whether a DNS name stands for one credential, and not for all those of an owner."""
+    """Return whether a DNS name stands for one credential, and not for all credentials of an owner."""
     return owner_of(host) != host
 
 
 def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
-    """Return each line of a tokens file as it is written, and its client if it has one.
+    """Return each line of a tokens file as it is written, together with the client that the line admits, if any.
 
     Raises:
-        CtlError: `config`, nodes would refuse the file.
+        CtlError: `config` if nodes would refuse the file.
     """
     lines = []
     try:
@@ -83,7 +83,7 @@ def new_token(role: str, name: str) -> Token:
     """Return a new token.
 
     Raises:
-        CtlError: `usage`, there is no such role, or the name does not fit into a line.
+        CtlError: `usage` if there is no such role, or if the name does not fit into a line.
     """
     check_role(role)
     if _NAME.fullmatch(name) is None:
