@@ -30,8 +30,8 @@ _ADVICE: Final = "\0advice"
 
 
 def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
-    """Return data as JSON values. A field `x` with advice holds its text, and gains a neighbour
-    `x_commands` with the argument list of each command.
+    """Return data as JSON values. A field `x` with advice becomes the text of the advice, and a further field
+    `x_commands` gets the argument list of each command.
 
     Args:
         aim: Adds the options of the cluster.
@@ -104,7 +104,7 @@ def error_document(error: CtlError, message: str, hint: Advice, context: str | N
 
 
 def as_text(value: object, *, indent: int | None = 2) -> str:
-    """Return valid JSON. It is ASCII unless the output is UTF-8, and null stands for an infinite number."""
+    """Return valid JSON. The text is ASCII unless the output is UTF-8. An infinite number becomes null."""
     is_ascii = any((stream.encoding or "").lower().replace("-", "") != "utf8" for stream in (sys.stdout, sys.stderr))
     try:
         text = json.dumps(value, indent=indent, ensure_ascii=is_ascii, allow_nan=False)

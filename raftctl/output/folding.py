@@ -1,7 +1,7 @@
 """Folds text to the width of a terminal. Nothing else inserts line ends into output.
 
-A word, a path, a quoted string, a run of options or the command of a step is never broken. One that is
-wider than the terminal stands on a line of its own, which the terminal wraps and still copies as one line.
+A word, a path, a quoted string, a run of options or the command of a step is never broken. If such a piece is
+wider than the terminal, it gets a line of its own, which the terminal wraps and still copies as one line.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ _QUOTED: Final = r"""\$?'[^']*'|"[^"]*\""""
 _WORD: Final = rf"\S*?(?<![\w'\"])(?:{_QUOTED})\S*|\S+"
 _OPTION: Final = r"--[a-z]\S*(?<![,;:.)])"
 _HEAD: Final = r" *(?:\d+\. |\[\d+/\d+\] |\S+(?: \S+)?  +|(?:fix|Note): )"
-"""A number or a label, below whose end a line continues."""
+"""Matches a number or a label at the start of a line. Continuation lines are aligned with the end of the match."""
 _COLOUR: Final = r"\x1b\[\d+m"
 
 
 class Verbatim(str):
-    """A line of a file or for a file. It is never folded."""
+    """A line that comes from a file, or is to be copied into a file. Such a line is never folded."""
 
     __slots__ = ()
 
@@ -30,7 +30,8 @@ def folded(text: str, width: int, indent: str | None = None) -> str:
     Args:
         text: Printable lines, which may be coloured.
         width: The number of columns.
-        indent: Of the added lines; by default they continue below the number or label of the line.
+        indent: The indent of continuation lines. By default they are aligned after the number or label of the
+            first line.
     """
     if isinstance(text, Verbatim):
         return text

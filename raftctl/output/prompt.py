@@ -30,7 +30,7 @@ def check_name(settings: Settings, cluster: str) -> None:
     """Check `--confirm`, if it was given, before anything is planned.
 
     Raises:
-        CtlError: `confirmation_mismatch`.
+        CtlError: `confirmation_mismatch` if `--confirm` names another cluster.
     """
     named = settings.flags.confirm
     if named is not None and named != cluster:
@@ -46,7 +46,8 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
     """Return if the action is confirmed. `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
 
     Raises:
-        CtlError: `declined`, or `confirmation_needed` with the missing options in its hint.
+        CtlError: `declined` if the user says no; `confirmation_needed`, with the missing options as its hint,
+            if the user cannot be asked.
     """
     flags, needs_name = settings.flags, tier is Tier.SEVERE
     if needs_name:

@@ -27,7 +27,7 @@ View = Sequence[Part]
 
 
 class Page(NamedTuple):
-    """A part of a long list: for JSON, for people, or for `-o name`."""
+    """One page of a long list, in the form for JSON, for people, or for `-o name`."""
 
     items: Sequence[object] = ()
     rows: Sequence[Sequence[Cell | str]] = ()
@@ -35,11 +35,11 @@ class Page(NamedTuple):
 
 
 _QUOTED: Final = ("| ", "$ ")
-"""The beginning of a line that a runbook's command printed, or that is such a command."""
+"""The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
 _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
 _MARK: Final = "the items"
 _UNFOLDED: Final = 100_000
-"""The width of a pipe."""
+"""The line width that is used for a pipe, so that nothing is folded."""
 _ITEM_INDENT: Final = "\n      "
 """Where an item begins in `{"data": {"items": [`, with an indent of 2."""
 
@@ -53,8 +53,8 @@ class Output:
         self._settings = settings
         self.warnings: list[str] = []
         self.acted = False
-        """A change was sent: the exit code must report its outcome, whatever happens to the
-        output.
+        """Whether a change was sent. If so, the exit code must report the change's outcome, whatever happens
+        to the output.
         """
         self._lost_by: streams.OutputLostError | None = None
 
@@ -72,18 +72,18 @@ class Output:
         """Write the result. A closed pipe does not change how the command ends.
 
         Args:
-            data: for `-o json`.
-            view: for people.
-            items: for `-o jsonl`, one document each; None: `data` is the only item.
-            names: for `-o name`, one line each.
+            data: The result for `-o json`.
+            view: The result for people.
+            items: The items for `-o jsonl`, one document each. With None, `data` is the only item.
+            names: The names for `-o name`, one line each.
 
         Raises:
-            CtlError: `output_lost`, unless a change was sent.
+            CtlError: `output_lost` if the output cannot be written and no change was sent.
         """
         if self.acted:
             signals.block_interrupts()  # the outcome is known: Ctrl-C must not change the exit code
         if self._settings.flags.is_fix and not self.for_people:
-            return  # the one result is that of doctor
+            return  # under `doctor --fix`, only doctor prints a document
         match self._settings.output:
             case OutputFormat.JSON:
                 self._write_documents(kind, [data], indent=2)
@@ -97,15 +97,16 @@ class Output:
     def show_pages(
         self, kind: str, columns: Sequence[Column], pages: Iterable[Page], ending: Callable[[], dict[str, object]]
     ) -> None:
-        """Write a long list page by page, in the memory of one page. The result is that of `show`
-        with everything at once.
+        """Write a long list page by page, with only one page in memory. The output is the same as if `show`
+        got the whole list.
 
         Args:
-            columns: of the table for people.
-            ending: what the JSON document has besides `items`; called after the last page.
+            columns: The columns of the table for people.
+            ending: Returns the fields that the JSON document has besides `items`. It is called after the last
+                page.
 
         Raises:
-            CtlError: `output_lost`.
+            CtlError: `output_lost` if the output cannot be written.
         """
         output = self._settings.output
         between = ""
@@ -139,11 +140,11 @@ class Output:
         return before, after
 
     def show_one_of_many(self, kind: str, data: object, line: str, *, name: str) -> None:
-        """Write one item of an endless stream, on one line, also as JSON.
+        """Write one item of an endless stream on one line, even if the format is JSON.
 
         Raises:
             OutputLostError: The pipe was closed.
-            CtlError: `output_lost`.
+            CtlError: `output_lost` if the output cannot be written for another reason.
         """
         match self._settings.output:
             case OutputFormat.JSON | OutputFormat.JSONL:
@@ -163,7 +164,7 @@ class Output:
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
     def aim(self, hint: Hint) -> Advice:
-        """Return advice whose commands have the options with which this command chose its cluster."""
+        """Return the advice, with the options that chose this command's cluster added to each recommended command."""
 
         def aimed(command: Command) -> Command:
             is_ours = command.program == Command.program and "help" not in command.options
@@ -223,7 +224,7 @@ class Output:
 
     def _write(self, text: str) -> None:
         if self.is_unread:
-            return  # reported already
+            return  # the failure was reported already
         try:
             sys.stdout.write(text)
             sys.stdout.flush()
@@ -240,7 +241,7 @@ class Output:
 
     @property
     def is_unread(self) -> bool:
-        """Standard output cannot be written any more."""
+        """Whether standard output can no longer be written."""
         return self._lost_by is not None
 
     @property
@@ -265,12 +266,12 @@ class Output:
             _write_stderr(document.as_text(whole, indent=None))
 
     def progress(self, title: str = "catching up") -> ProgressBar:
-        """Return a progress bar, which is shown where notes are."""
+        """Return a progress bar. The bar is shown only if progress notes are shown."""
         return ProgressBar(quiet=self._settings.flags.quiet or not self.for_people, color=self.colors_stderr, title=title)
 
     def say(self, part: Part) -> None:
-        """Print what the user must read before answering; with `-o json` only if stderr is a
-        terminal.
+        """Print text that the user must read before answering. With `-o json`, print the text only if stderr
+        is a terminal.
         """
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
             _write_stderr(self._drawn(part, sys.stderr))
@@ -329,13 +330,15 @@ class Output:
 
 
 def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:
-    """Return text for a stream: folded on a terminal, unless a runbook's command printed it, or it is one."""
+    """Return text for a stream. On a terminal the text is folded, unless it is a runbook's command or that
+    command's output.
+    """
     is_folded = stream.isatty() and not text.lstrip().startswith(_QUOTED)
     return folded(text, terminal_columns(stream), indent) if is_folded else text
 
 
 def terminal_columns(stream: TextIO) -> int:
-    """Return the width of the terminal: COLUMNS, else its own, else 80."""
+    """Return the width of the terminal: COLUMNS if set, otherwise the width that the terminal reports, otherwise 80."""
     named = os.environ.get("COLUMNS", "")
     if named.isdecimal() and int(named) > 0:
         return int(named)

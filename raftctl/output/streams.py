@@ -1,8 +1,8 @@
 """Handles output that cannot be written: a closed pipe, a full disk, a closed terminal.
 
-Errors on standard error are ignored: a change to a cluster must not stop because its progress notes
-cannot be written. Errors on standard output are raised, as an exception that is not an `OSError`,
-so that they are not mistaken for errors of the cluster.
+Errors on standard error are ignored: a change to a cluster must not stop because its progress notes cannot be
+written. Errors on standard output are raised, as an exception that is not an `OSError`, so that these errors
+are not mistaken for errors of the cluster.
 Source: write(2) (EPIPE, ENOSPC, EIO, EBADF); gnulib's stdopen (standard streams that were closed).
 """
 
@@ -37,7 +37,7 @@ class _Guarded(abc.ABC):
     def write(self, text: str) -> int:
         try:
             self._try(lambda: self._stream.write(text))
-        except UnicodeEncodeError as error:  # a terminal without UTF-8, or a name that is none
+        except UnicodeEncodeError as error:  # the terminal does not use UTF-8, or a name is not valid UTF-8
             shown = text.encode(error.encoding, "backslashreplace").decode(error.encoding)
             self._try(lambda: self._stream.write(shown))
         return len(text)
@@ -94,7 +94,7 @@ class _Stderr(_Guarded):
 
 
 def _redirect_to_null(stream: TextIO) -> None:
-    """Discard what the stream still buffers. Otherwise the interpreter tries again at its end, and
+    """Discard what the stream still buffers. Otherwise the interpreter tries to flush the stream at exit, and
     exits with 120.
     """
     with contextlib.suppress(OSError, ValueError):
@@ -128,7 +128,7 @@ def reopen_closed() -> None:
     """Open the standard streams that were closed at start, so that no other file gets their
     descriptor.
 
-    They are opened for reading only, so that writing to them fails.
+    The streams are opened for reading only, so that every write fails.
     """
     for number in range(3):
         try:

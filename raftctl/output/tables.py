@@ -1,4 +1,4 @@
-"""Tables: aligned plain text in a pipe; on a terminal Rich draws them, coloured and fitted.
+"""Formats tables. A pipe gets aligned plain text. On a terminal, Rich colours the table and fits it to the width.
 
 In a pipe nothing is cut off.
 """
@@ -17,7 +17,7 @@ from raftctl.text import listed, printable
 
 
 class Tone(enum.StrEnum):
-    """The meaning of a colour. The text must be clear without it."""
+    """The meaning of a colour. The text must be clear without the colour."""
 
     PLAIN = ""
     GOOD = "green"
@@ -33,10 +33,13 @@ class Cell(NamedTuple):
 
 
 class Column(NamedTuple):
-    """How a column behaves on a narrow terminal.
+    """A column, and how the column behaves on a narrow terminal.
 
-    `spare`: 0: always shown; of the others the highest is left out first. `below`: shown in lines
-    below the table. `least`: the smallest width.
+    Attributes:
+        spare: With 0, the column is always shown. Of the other columns, the one with the highest value is
+            left out first.
+        below: Whether the column is shown in lines below the table.
+        least: The smallest width.
     """
 
     title: str
@@ -47,18 +50,18 @@ class Column(NamedTuple):
 
 
 class Table(NamedTuple):
-    """`rows` have one cell per column."""
+    """A table. Each of the `rows` has one cell per column."""
 
     columns: Sequence[Column]
     rows: Sequence[Sequence[Cell | str]]
 
 
 _RICH_ROWS_MAX: Final = 200
-"""A longer table that fits is plain text: Rich would take a minute for 100,000 keys."""
+"""A longer table that fits the terminal is printed as plain text, because Rich would take a minute for 100,000 keys."""
 _LIST_COLUMNS_MAX: Final = 3
 """Rows with so few cells are folded as lines, not turned into paragraphs."""
 _ANY_WIDTH: Final = 1 << 30
-"""Rich gets folded cells, and must not break or cut them."""
+"""The width that is passed to Rich. The cells are already folded, so Rich must not break or cut them."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
 
 
@@ -79,17 +82,18 @@ def plain(table: Table) -> str:
 
 
 def cell_texts(cells: Sequence[Cell | str]) -> Sequence[str]:
-    """Return the cells as printable text. There may be millions, most of which need no change."""
+    """Return the cells as printable text. There may be millions of cells, most of which need no change."""
     texts = cast("Sequence[str]", cells)
-    with suppress(TypeError):  # one is a `Cell`
+    with suppress(TypeError):  # `join` fails if any cell is a `Cell`
         if "".join(texts).isprintable():
             return texts
     return list(map(_text, cells))
 
 
 def widened(table: Table) -> list[Column]:
-    """Return the columns, at least as wide as in this table: for the next part of a list. The last
-    one ends the line.
+    """Return the columns for the next page of a list, each at least as wide as in this table.
+
+    The last column ends the line, so it is not widened.
     """
     widths = [max(map(len, cell_texts([row[at] for row in table.rows])), default=0) for at in range(len(table.columns) - 1)]
     return [
@@ -98,8 +102,10 @@ def widened(table: Table) -> list[Column]:
 
 
 def drawn(table: Table, width: int, *, color: bool) -> str:
-    """Return the table for a terminal of that width. Spare columns are left out; if it has none,
-    long cells are folded, and if that is not enough each row becomes a paragraph.
+    """Return the table for a terminal of this width.
+
+    If the table is too wide, spare columns are left out. If there are no spare columns, long cells are
+    folded. If that is not enough, each row becomes a paragraph.
     """
     if _fits(table, width):
         return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
@@ -128,7 +134,7 @@ def _fits(table: Table, width: int) -> bool:
 
 
 def _widths(table: Table, width: int) -> list[int] | None:
-    """Return the width of each column: the widest are narrowed. None: their words do not fit."""
+    """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit."""
     columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
     least = [max(len(texts[0]), *(len(one.lstrip()) for text in texts for one in ["", *pieces(text)])) for texts in columns]
     least = [max(floor, column.least) for floor, column in zip(least, table.columns, strict=True)]
@@ -148,8 +154,10 @@ def _as_records(table: Table, width: int) -> str:
 
 
 def _as_list(table: Table, width: int) -> str:
-    """Return the rows with the last cell folded below its title. Another cell of more than half the
-    width does not widen its column: its row goes on in the next line.
+    """Return the rows, with the last cell of each row folded below its column title.
+
+    If another cell takes more than half of the width, its column is not widened. The row continues on the
+    next line instead.
     """
     rows = [[column.title for column in table.columns], *(list(map(_text, row)) for row in table.rows)]
     widths = [
