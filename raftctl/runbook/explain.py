@@ -1,4 +1,4 @@
-"""`raftctl explain` for runbooks: the effect of the node that is away for a while."""
+"""`raftctl explain` for runbooks: the effect of taking a node away for a while."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def explain_runbook(
 
 
 def _one_away(observed: Observation, node: int | None) -> Meaning:
-    """`node` None: all nodes, one after the other."""
+    """Explain the absence of one node. If `node` is None, all nodes are away, one after the other."""
     if node is not None:
         return Meaning(cases=cases_without(observed, node, f"while node {node} is away"), without=[node])
     first = next((voter for voter in observed.membership.voters if observed.is_up(voter)), None)

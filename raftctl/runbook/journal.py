@@ -1,13 +1,14 @@
-"""The journal of a run: what it did, recorded before and after each step, so that it can be resumed
+"""The journal of a run: what the run did, recorded before and after each step, so that the run can resume
 after a crash.
 
-One file per run, one JSON record per line, each on disk before the run continues. A record contains
-the SHA-256 of the previous one and of itself, so a changed, removed or added line is detected. Only
-the last line may be incomplete, after a crash while it was written; its step had not started. It is
-cut off when the run is resumed. Rules:
-1. The process that has the file open for writing holds its lock, so only one process runs it. The
+Each run has one file, with one JSON record per line. Each record is on disk before the run continues. A
+record contains its own SHA-256 and the SHA-256 of the previous record, so a changed, removed or added line is
+detected. Only the last line may be incomplete, after a crash during its write. The step of that line had not
+started. The line is cut off when the run is resumed. Rules:
+1. The process that has the file open for writing holds the file's lock, so only one process executes the run.
+   The
 lock ends with the process.
-2. The file contains everything that the run needs, so it can be resumed on another machine.
+2. The file contains everything that the run needs, so the run can be resumed on another machine.
 Source: docs/decisions/0013-a-run-is-its-journal.md; write-ahead logging.
 """
 
@@ -40,7 +41,7 @@ Record = dict[str, Any]
 _COPY_BYTES_MAX: Final = 256 * 1024 * 1024
 """The limit for a journal from another machine, which includes what its commands printed."""
 FORMAT: Final = 1
-"""Version of the records, stored in the first one. Higher versions are not read."""
+"""The version of the record format, which the first record stores. Higher versions are not read."""
 _FIRST: Final = "0" * 64
 """The digest before the first record."""
 _SUM: Final = re.compile(rb'^(\{.*),"sha256":"([0-9a-f]{64})"\}$', re.DOTALL)
@@ -57,7 +58,7 @@ def runs_path() -> Path:
 
 
 def _create_unique(folder: Path, prefix: str) -> tuple[Path, int]:
-    """Create a journal whose name no other run of this second has.
+    """Create a journal with a name that differs from those of all other runs that began in the same second.
 
     Raises:
         OSError: The file system reports an error.
@@ -85,14 +86,14 @@ class Journal:
         """Return a new journal for a run of `what`.
 
         Raises:
-            CtlError: `config`, the state directory cannot be written.
+            CtlError: `config` if the state directory cannot be written.
         """
         now = dt.datetime.now(dt.UTC)
         folder = runs_path()
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             path, handle = _create_unique(folder, f"{now:%Y%m%dT%H%M%SZ}-{what}")
-            fcntl.flock(handle, fcntl.LOCK_EX)  # `is_running` may hold it for a moment
+            fcntl.flock(handle, fcntl.LOCK_EX)  # `is_running` may hold the file lock for a moment
             sync_directory(folder)
         except OSError as error:
             hint = "set RAFTCTL_STATE to a writable directory"
@@ -104,8 +105,8 @@ class Journal:
         """Open the journal of a run to continue it; an incomplete last line is cut off.
 
         Raises:
-            CtlError: Not found; `locked`, another process of this machine is running it;
-                `journal_damaged`.
+            CtlError: The journal is not found; `locked` if another process of this machine is executing the
+                run; `journal_damaged` if the journal is damaged.
         """
         path = _path_of(run_id)
         handle = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
@@ -125,7 +126,7 @@ class Journal:
         """Append one record and wait until it is on disk.
 
         Raises:
-            CtlError: `needs_attention`, it cannot be written: the run must not continue without a
+            CtlError: `needs_attention` if the record cannot be written. The run must not continue without a
                 record.
         """
         record = {"seq": self._sequence + 1, "at": now_text(), "event": event, "prev": self._previous}
@@ -167,8 +168,10 @@ def _lock(handle: int, run_id: str) -> None:
 class RunFile(msgspec.Struct, frozen=True):
     """The contents of a journal.
 
-    `broken_at`: the first line that does not match the ones before, or None; `head`: digest of the
-    last valid record; `torn_bytes`: length of an incomplete last line.
+    Attributes:
+        broken_at: The first line that does not match the lines before it, or None.
+        head: The digest of the last valid record.
+        torn_bytes: The length of an incomplete last line.
     """
 
     run_id: str
@@ -185,8 +188,9 @@ class RunFile(msgspec.Struct, frozen=True):
 
     @property
     def outcome(self) -> str:
-        """`done`, `undone`, `needs_attention`, `refused`, …; `unfinished`: interrupted, or still
-        running.
+        """How the run ended, such as `done`, `undone`, `needs_attention` or `refused`.
+
+        The outcome is `unfinished` if the run was interrupted or is still running.
         """
         last = self.records[-1] if self.records else {}
         return str(last.get("outcome", "unfinished"))
@@ -201,7 +205,7 @@ class RunFile(msgspec.Struct, frozen=True):
 
     @property
     def next_commands(self) -> list[Command]:
-        """The commands that continue the run; none if it has ended or its journal is damaged."""
+        """The commands that continue the run. The list is empty if the run has ended or its journal is damaged."""
         if self.outcome not in RESUMABLE or self.broken_at is not None or not self.records:
             return []
         resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
@@ -212,7 +216,7 @@ class RunFile(msgspec.Struct, frozen=True):
         """Check that the journal is intact.
 
         Raises:
-            CtlError: `journal_damaged`, naming the line.
+            CtlError: `journal_damaged` if a line is invalid. The message names the line.
         """
         if self.broken_at is not None:
             hint = Advice(
@@ -245,20 +249,19 @@ def read_runs() -> Iterator[RunFile]:
 
 
 def _began_at(run: RunFile) -> str:
-    """Return the start time as digits, in milliseconds; for a journal without a record, from its
-    id.
-    """
+    """Return the start time as digits, with milliseconds. For a journal without a record, the time comes from the run id."""
     digits = re.sub(r"\D", "", str(run.began.get("at") or run.run_id[: len("20261126T115027Z")]))
     return digits.ljust(len("20261126115027834"), "0")
 
 
 def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
-    """Return the unfinished runs of this machine on this cluster that no process is running, the
-    latest first. Runs of a cluster that this one has replaced are left out, as they cannot continue.
+    """Return this machine's unfinished runs on this cluster that no process is executing, the latest first.
+
+    Runs of a cluster that this cluster has replaced are left out, because they cannot continue.
 
     Args:
-        cluster: Its name; None: any cluster.
-        cluster_id: Empty: any cluster of that name.
+        cluster: The name of the cluster, or None for any cluster.
+        cluster_id: The id of the cluster, or an empty string for any cluster of that name.
     """
     runs = [run for run in read_runs() if cluster in {None, run.began.get("cluster")} and run.outcome in RESUMABLE]
     runs = [run for run in runs if not cluster_id or run.began.get("cluster_id", "") in {"", cluster_id}]
@@ -266,7 +269,7 @@ def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
 
 
 def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice = NO_ADVICE) -> CtlError:
-    """Put an unfinished run first in the hint of an error, as its steps may be the cause.
+    """Put an unfinished run first in the hint of an error, because the run's steps may have caused the error.
 
     Args:
         runs: The unfinished runs of this machine, the latest first.
@@ -280,19 +283,19 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
 
 
 def restated(error: CtlError, code: str, message: str, hint: Advice | None = None, *, unchanged: bool = False) -> CtlError:
-    """Return an error with the failed rules and the measurements of another one, and by default with its hint."""
+    """Return a new error with the failed rules and the measurements of `error`. The hint of `error` is the default hint."""
     return CtlError(
         code, message, unchanged=unchanged, hint=hint or error.hint, rule_ids=error.rule_ids, measured=error.measured
     )
 
 
 def either(words: str, commands: Sequence[Command]) -> Advice:
-    """Return the commands that continue a run, after some words."""
+    """Return the commands that continue a run, introduced by `words`."""
     return Advice(words, *commands[:1], *(part for command in commands[1:] for part in ("or, to roll it back", command)))
 
 
 def is_running(path: Path) -> bool:
-    """Whether a process of this machine is running it."""
+    """Return whether a process of this machine is executing the run of this journal."""
     with path.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -305,13 +308,13 @@ def find_run(run_id: str) -> RunFile:
     """Return one run.
 
     Raises:
-        CtlError: Not found.
+        CtlError: This machine has no such run.
     """
     return read_run(_path_of(run_id))
 
 
 def read_run(path: Path) -> RunFile:
-    """Return the records of a journal up to the first invalid one."""
+    """Return the records of a journal, up to the first invalid record."""
     return _run_of(path, path.read_bytes())
 
 
@@ -358,10 +361,10 @@ def _path_of(run_id: str) -> Path:
 
 
 def _copied(source: Path) -> bytes:
-    """Return a journal as it was written: a copy may have other line ends, or another encoding.
+    """Return the bytes of a copied journal as they were written. The copy may have other line ends or another encoding.
 
     Raises:
-        CtlError: Not found.
+        CtlError: `not_found_here` if the file cannot be read.
     """
     try:
         data = read_bytes(source.absolute(), _COPY_BYTES_MAX)
@@ -369,7 +372,7 @@ def _copied(source: Path) -> bytes:
         raise CtlError("not_found_here", f"{source} cannot be read: {error.strerror}") from error
     try:
         return decoded(data, str(source)).encode()
-    except CtlError:  # cut off inside a character
+    except CtlError:  # the file is cut off inside a character
         return data
 
 
@@ -377,7 +380,7 @@ def read_copy(source: Path) -> RunFile:
     """Return a journal file from another machine, under the id that it contains.
 
     Raises:
-        CtlError: Not found; `journal_damaged`.
+        CtlError: `not_found_here` if the file cannot be read; `journal_damaged` if the journal is damaged.
     """
     return _copied_run(source, _copied(source))
 
@@ -396,10 +399,10 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
     """Import a journal file from another machine; return its run id.
 
     Args:
-        confirm: called before a run is imported that this machine does not know.
+        confirm: Called before the import of a run that this machine does not know.
 
     Raises:
-        CtlError: As `read_copy`; `config`, this machine has a different journal of that run.
+        CtlError: As for `read_copy`; `config` if this machine has a different journal of that run.
     """
     data = _copied(source)
     run = _copied_run(source, data)

@@ -1,16 +1,16 @@
 """The lock that allows one runbook at a time per cluster: a key in the key-value store of the
 cluster.
 
-Its value names the holder, the expiry, and how far the run is. It is taken and renewed by compare-and-set on
-its revision, so only one of two concurrent attempts succeeds, and a run that lost the lock notices
-at the next renewal. It expires if its holder dies. Rules:
-1. It expires by the time of the cluster, the median of its nodes' clocks, not by that of an
-   operator's machine. Version 0.1 uses the operator's, so expiry takes effect `CLOCK_SKEW_S` later.
-   A lock that ends early is noticed by its former holder before its next step.
+The key's value names the holder, the expiry, and the progress of the run. The lock is taken and renewed by
+compare-and-set on the key's revision, so only one of two concurrent attempts succeeds, and a run that lost
+the lock notices at the next renewal. The lock expires if its holder dies. Rules:
+1. The lock expires by the cluster's time, which is the median of the nodes' clocks, and not by the clock of
+   an operator's machine. Version 0.1 uses the operator's clock, so expiry takes effect `CLOCK_SKEW_S` later.
+   If a lock expires early, its former holder notices that before the next step.
 2. Without a quorum no run can renew or take the lock, so the present holder continues, and tries
    again.
-3. The lock keeps operators from interfering with each other. The safety of the data does not depend
-   on it.
+3. The lock keeps operators from interfering with each other. The safety of the data does not depend on the
+   lock.
 4. A run that is not finished leaves its value behind, expired: see `runbook/takeover.py`.
 Source: docs/runbooks.md; Gray and Cheriton 1989 (leases).
 """
@@ -54,7 +54,7 @@ _LONG_AGO: Final = dt.datetime.fromtimestamp(0, dt.UTC)
 
 
 class HeldLock(msgspec.Struct, frozen=True):
-    """`left_s`: time until it expires; negative: it has."""
+    """The lock as it was read. `left_s` is the time until the lock expires, and is negative for an expired lock."""
 
     holder: Holder
     revision: int
@@ -68,8 +68,9 @@ class HeldLock(msgspec.Struct, frozen=True):
         )
 
     def blocking(self, cluster_id: str) -> LockHolder | None:
-        """Return the run if it blocks a new one in this cluster. A lock that came with the data of
-        another cluster, by a restore or a recovery, does not.
+        """Return the holder if the lock blocks a new run in this cluster.
+
+        A lock does not block if a restore or a recovery brought it along with the data of another cluster.
         """
         stage = self.holder.stage
         is_foreign = stage is not None and "" not in {stage.cluster_id, cluster_id} and stage.cluster_id != cluster_id
@@ -98,17 +99,17 @@ def _continuing(run_id: str) -> list[Command]:
 
 
 class ClusterClock:
-    """The time of the cluster: measured once, at the first use, then carried on by the monotonic
-    clock.
-    """
+    """The time of the cluster. It is measured once, at the first use, and then advanced by the monotonic clock."""
 
     def __init__(self, client: ClusterClient) -> None:
         self._client = client
         self._measured: tuple[dt.datetime, float] | None = None
 
     def now(self) -> dt.datetime:
-        """Return the median of the nodes' clocks. The clock of this machine counts if their number
-        is even, so that one of two cannot decide.
+        """Return the median of the nodes' clocks.
+
+        With an even number of nodes, this machine's clock is included, so that one of two clocks cannot
+        decide alone.
         """
         if self._measured is None:
             ids = [status.node_id for status in self._client.observe().statuses]
@@ -120,10 +121,10 @@ class ClusterClock:
 
 
 def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> HeldLock | None:
-    """Return the holder of the lock, expired or not; None: it is free. Only reads.
+    """Return the lock, even if it has expired, or None if the lock is free. The function only reads.
 
     Args:
-        stale: as one node has it, which needs no quorum.
+        stale: Read the lock as one node has it, which needs no quorum.
 
     Raises:
         CtlError: The cluster cannot answer.
@@ -140,12 +141,12 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
 
 def release_finished(client: ClusterClient, held: HeldLock) -> None:
     """Release the lock of a run that has recorded its success, and died before it could release the lock itself."""
-    with suppress(CtlError):  # the next run takes it
+    with suppress(CtlError):  # if the release fails, the next run takes the lock
         client.kv_delete(LOCK_KEY, revision=held.revision, request_id=secrets.token_hex(16))
 
 
 def is_over(run_id: str) -> bool:
-    """Whether the run ended on this machine, but could not release the lock without a quorum."""
+    """Return whether the run has ended on this machine. Without a quorum, such a run cannot release its lock."""
     try:
         run = find_run(run_id)
     except CtlError:
@@ -157,9 +158,10 @@ class ClusterLock:
     """The lock of one run. Not thread-safe.
 
     Args:
-        finishes: the run that this one continues. Only that run's lock is taken, and only if it is unchanged.
-        dead: runs of this machine whose process is gone, and whose work this one does. Their locks
-            are taken at once.
+        finishes: The run that this run continues. Only that run's lock is taken, and only if the lock is
+            unchanged.
+        dead: The runs of this machine whose process is gone, and whose work this run does. Their locks are
+            taken at once.
     """
 
     def __init__(
@@ -178,23 +180,25 @@ class ClusterLock:
         self._stage: Stage | None = None
         self._is_news = False
         self.is_taken = False
-        """Whether `take` has returned. Without a quorum the lock is not held even then."""
+        """Whether `take` has returned. Without a quorum, the lock may not be held even after `take`."""
         self._unclear: CtlError | None = None
         """The error of the last write if its outcome is unknown."""
 
     def take(self, *, force: bool = False, resuming: bool = False) -> None:
         """Take the lock.
 
+        While etcd has an alarm, it refuses every write. A run that fixes the alarm continues without the
+        lock, and takes the lock as soon as possible.
+
         Args:
-            force: take it from another run (`--override no-lock`), which notices and stops.
-            resuming: this run held it before. The lock of its dead process on this machine is taken
-                over at once, and without a quorum the run continues, as no other run can take the
-                lock either.
-        An alarm of etcd makes it refuse every write. The run that fixes this goes on without the
-        lock, and takes it as soon as it can.
+            force: Take the lock from another run (`--override no-lock`). That run notices the loss and stops.
+            resuming: This run held the lock before. The lock of the run's dead process on this machine is
+                taken over at once. Without a quorum the run continues, because no other run can take the lock
+                either.
 
         Raises:
-            CtlError: `locked`, naming holder, host, start and expiry; errors of the cluster.
+            CtlError: `locked` if another run holds the lock, with the holder, host, start and expiry. Errors
+                of the cluster are raised too.
         """
         try:
             self._take(force=force, resuming=resuming)
@@ -208,8 +212,10 @@ class ClusterLock:
         return self._revision is not None
 
     def _take(self, *, force: bool, resuming: bool) -> None:
-        """Read, then compare-and-set. This is repeated, as another write may commit in between,
-        such as the last renewal of a dead process.
+        """Read the lock, then compare-and-set it.
+
+        Both are repeated, because another write may commit in between, such as the last renewal of a dead
+        process.
         """
         for _ in range(_TRIES):
             held = self._read()
@@ -233,8 +239,10 @@ class ClusterLock:
         return read_lock(self._client, self._clock)
 
     def _may_replace(self, held: HeldLock, *, resuming: bool) -> bool:
-        """The lock of the journal file guarantees that no other process of this machine is running
-        this run.
+        """Return whether this run may replace a held lock.
+
+        A resumed run may replace its own lock: the journal's file lock guarantees that no other process of
+        this machine is executing the run.
         """
         cluster_id = self._stage.cluster_id if self._stage is not None else ""
         is_dead = held.holder.run in self._dead or (resuming and self._is_leftover(held.holder))
@@ -277,16 +285,20 @@ class ClusterLock:
         return True
 
     def show(self, stage: Stage, *, can_wait: bool = False) -> None:
-        """Say how far the run is. `take` or the next `keep` writes it; with `can_wait`, the next renewal."""
+        """Set the progress that the lock shows.
+
+        `take` or the next `keep` writes the progress. With `can_wait`, the progress waits for the next
+        regular renewal.
+        """
         self._is_news = not can_wait and (self._is_news or stage != self._stage)
         self._stage = stage
 
     def keep(self) -> None:
-        """Renew the lock if it is due, or the run has made progress. Called before each step and during
-        waits.
+        """Renew the lock if a renewal is due, or if the run has made progress. Called before each step and
+        during waits.
 
         Raises:
-            CtlError: `lock_lost`, naming the new holder.
+            CtlError: `lock_lost` if another run has taken the lock. The message names the new holder.
         """
         if self._is_news or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
             self.renew()
@@ -295,11 +307,11 @@ class ClusterLock:
         """Renew the lock now.
 
         Raises:
-            CtlError: `lock_lost`.
+            CtlError: `lock_lost` if the run has lost the lock.
         """
         self._is_news = False
         try:
-            # not held: there was no quorum when the run was resumed
+            # The lock is not held if there was no quorum when the run was resumed.
             is_renewed = self._put(self._revision) if self.is_held else self._take_over()
             if is_renewed:
                 return
@@ -333,15 +345,15 @@ class ClusterLock:
         return self.is_held
 
     def release(self) -> None:
-        """Release the lock if it is still ours. If that fails, it expires."""
+        """Release the lock if it is still ours. If the release fails, the lock expires."""
         if self._revision is None:  # there was no quorum to take over the lock of the dead process
             self.release_leftover()
         else:
             self._release(lambda holder: holder.token == self._token)
 
     def leave(self) -> None:
-        """Release the lock, but leave the progress of the unfinished run in it."""
-        with suppress(CtlError):  # then it expires
+        """Release the lock, but leave the progress of the unfinished run in the lock's key."""
+        with suppress(CtlError):  # if the write fails, the lock expires
             held = self._read()
             if held is not None and self._is_leftover(held.holder):
                 self._put(held.revision, _LONG_AGO)
@@ -355,7 +367,7 @@ class ClusterLock:
         return holder.run == self._run_id and holder.host == socket.gethostname()
 
     def _release(self, is_ours: Callable[[Holder], bool]) -> None:
-        """Delete the key if it is ours. After a lost reply it is read again, as the next command
+        """Delete the key if the lock is ours. After a lost reply the key is read again, as the next command
         may need the lock.
         """
         for _ in range(_RELEASES):
@@ -371,7 +383,7 @@ class ClusterLock:
 
 
 class NoLock(ClusterLock):
-    """The lock of a run that replaces the cluster: always held, and written nowhere."""
+    """The lock of a run that replaces the cluster. This lock is always held, and is written nowhere."""
 
     def _read(self) -> None:
         return None

@@ -1,4 +1,4 @@
-"""The fields of a run's result or error that a script branches on, so that it never reads a sentence.
+"""The fields of a run's result or error that a script branches on, so that the script never has to parse a sentence.
 
     run      the id of the run; null if none began
     step     the step at which it ended; null if it is done or began none
@@ -38,7 +38,7 @@ def fields_of_result(run_id: str) -> dict[str, object]:
 
 @contextmanager
 def reporting(session: Session, runbook: Runbook | None = None) -> Iterator[None]:
-    """Give an error that ends the block the fields of the session's run, unless it has them."""
+    """Add the fields of the session's run to any error that ends the block. Fields that the error already has are kept."""
     try:
         try:
             yield

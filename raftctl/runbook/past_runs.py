@@ -1,9 +1,9 @@
 """What the cluster remembers of runs after their lock is gone: the key `raftctl/runs`.
 
-A journal is on one machine, so it cannot answer three questions: has another operator finished this
-run, has this node already rejoined with a new directory, and did it need a rebuild yesterday, too?
-So a run that takes another one over, or that repairs a node, adds an entry to this key. Other runs
-write nothing. Only the holder of the lock writes, and no rule that protects data depends on an entry.
+A journal is on one machine, so it cannot answer three questions: has another operator finished this run, has
+this node already rejoined with a new directory, and did it need a rebuild yesterday, too? So a run that takes
+over another run, or that repairs a node, adds an entry to this key. Other runs write nothing. Only the holder
+of the lock writes, and no rule that protects data depends on an entry.
 Source: docs/runbooks.md.
 """
 
@@ -31,10 +31,10 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         goal: As `Runbook.goal`.
-        outcome: As that of its journal; `unfinished` until it ends.
+        outcome: The outcome in the run's journal; `unfinished` until the run ends.
         at: When the entry was written, by the clocks of the cluster.
-        took_over: The unfinished runs whose work it has taken over.
-        repaired: The node that it rebuilt because that node was faulty.
+        took_over: The unfinished runs whose work this run has taken over.
+        repaired: The node that the run rebuilt because the node was faulty.
     """
 
     run: str
@@ -50,7 +50,7 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
         return printable(f"run {self.run} ({self.operator})")
 
     def what_became_of(self, run_id: str) -> str:
-        """Return a sentence on a run that this one has taken over."""
+        """Return a sentence about another run, `run_id`, that this run has taken over."""
         return f"run {run_id} was {'finished' if self.outcome == 'done' else 'taken over'} by {self}"
 
 
@@ -65,7 +65,7 @@ def read_past_runs(session: Session, observed: Observation) -> list[PastRun]:
 
 
 def visible_past_runs(session: Session, observed: Observation) -> list[PastRun]:
-    """Return the entries; none if the cluster cannot answer, which the rules of a plan report."""
+    """Return the entries, or an empty list if the cluster cannot answer. The rules of a plan report such a cluster."""
     try:
         return [] if observed.is_etcd and not observed.quorum.reached else read_past_runs(session, observed)
     except CtlError:
@@ -73,7 +73,7 @@ def visible_past_runs(session: Session, observed: Observation) -> list[PastRun]:
 
 
 def successor_of(run_id: str, past: Sequence[PastRun]) -> PastRun | None:
-    """Return the last run that has taken over the work of this one."""
+    """Return the last run that has taken over the work of the run `run_id`."""
     return next((one for one in reversed(past) if run_id in one.took_over), None)
 
 
@@ -90,7 +90,7 @@ def open_run(session: Session, observed: Observation) -> str | None:
 
 
 def remember(session: Session, entry: PastRun) -> None:
-    """Add an entry, or replace the earlier one of its run. A failure is only a warning."""
+    """Add an entry, or replace the earlier entry of the same run. A failure is only a warning."""
     try:
         entries = [one for one in _read(session, "linearizable") if one.run != entry.run]
         value = msgspec.json.encode([*entries, entry][-_KEPT:])
@@ -107,7 +107,7 @@ def _read(session: Session, consistency: str) -> list[PastRun]:
             session.client.kv_get(PAST_RUNS_KEY, consistency=consistency).value, type=list[PastRun]
         )
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        return []  # any other value is no record
+        return []  # a value that cannot be decoded counts as no entries
     except CtlError as error:
         if error.code != "key_not_found":
             raise

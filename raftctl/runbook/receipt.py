@@ -1,7 +1,7 @@
 """The receipt of a finished run: who did what, and the results.
 
-It is derived from the journal alone, so it can always be written again. It contains the last digest
-of the journal, which reveals changed or removed lines.
+The receipt is derived from the journal alone, so it can always be written again. The receipt contains the
+last digest of the journal, which reveals changed or removed lines.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def receipt_of(journal: Journal) -> dict[str, Any]:
 
 
 def write_receipt(journal: Journal, data: dict[str, Any]) -> Path:
-    """Write the receipt next to the journal, unless it exists; return its path."""
+    """Write the receipt next to the journal, unless the receipt exists. Return the receipt's path."""
     path = journal.path.with_suffix(".receipt.json")
     if not path.exists():
         replace_file(path, json.dumps(data, indent=2).encode() + b"\n")
@@ -43,8 +43,9 @@ def write_receipt(journal: Journal, data: dict[str, Any]) -> Path:
 
 
 def check_receipt(run: RunFile) -> dict[str, Any] | None:
-    """Return the path and digest of the receipt, and whether it matches the journal; None: there is
-    none.
+    """Return the path and the digest of the receipt, and whether the receipt matches the journal.
+
+    Return None if the run has no receipt.
     """
     path = run.path.with_suffix(".receipt.json")
     try:
@@ -59,7 +60,7 @@ def check_receipt(run: RunFile) -> dict[str, Any] | None:
 
 
 def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path: Path | None) -> None:
-    """Print the receipt. `path`: its file, None if it could not be written."""
+    """Print the receipt. `path` is the receipt's file, or None if the file could not be written."""
     lines = [printable(line) if isinstance(line, str) else line for line in runbook.receipt_lines(data)]
     kept: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:

@@ -53,7 +53,8 @@ def runbook_of(began: Record) -> Runbook:
     """Return the runbook of a run, from its journal's first record.
 
     Raises:
-        CtlError: `journal_damaged`, this version has no such runbook or other parameters.
+        CtlError: `journal_damaged` if this version has no such runbook, or if the runbook has different
+            parameters.
     """
     command = str(began.get("command"))
     make = RUNBOOKS.get(command)

@@ -1,9 +1,8 @@
-"""Commands in runbooks and contexts run without a shell. These checks find commands that expect one.
+"""Commands in runbooks and contexts run without a shell. These checks find commands that expect a shell.
 
-`systemctl stop a && systemctl stop b` would pass `&&` to the first program, and the second would
-never run: that is refused. A word that may as well be an argument, such as the `;` of `find -exec`,
-only gets a warning.
-`shell_values.py` fills in the placeholders.
+`systemctl stop a && systemctl stop b` would pass `&&` to the first program, and the second program would
+never run, so that command is refused. A word that could also be an ordinary argument, such as the `;` of
+`find -exec`, only gets a warning. `shell_values.py` fills in the placeholders.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ _NO_ARGUMENT: Final = re.compile(r"&&|\|\||\|&|&>.*|\d*>&\d|\d*>>?[/~].*")
 _EXPANSION: Final = re.compile(r"\$[A-Za-z_{(]|`")
 _SINGLE_QUOTED: Final = re.compile(r"'[^']*'")
 _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish"})
-"""Programs that give their words to a shell, which then expands them."""
+"""Programs that pass their arguments to a shell, which then expands the arguments."""
 JOINS_WORDS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
-"""Programs that send all words behind them to the shell of another machine, operators included."""
+"""Programs that send all following words, including operators, to the shell of another machine."""
 _DOUBLED: Final = re.compile(r"\{\{-?\s*(\.[^{}]*|[A-Za-z][A-Za-z0-9_-]*)\s*-?\}\}")
 _SHELL_HINT: Final = "wrap the whole command in sh -c '…', or for another machine in ssh HOST '…'"
 
@@ -34,7 +33,7 @@ def check_plain(template: str, where: str) -> None:
     """Check a command as it is written, before placeholders are replaced.
 
     Raises:
-        CtlError: config, it certainly needs a shell.
+        CtlError: `config` if the command certainly needs a shell.
     """
     words = _WORD.findall(template)
     gaps = _WORD.split(template.strip())
@@ -81,7 +80,7 @@ def check_program(word: str, where: str) -> None:
     """Check that a program exists.
 
     Raises:
-        CtlError: `config`, this machine has no such program.
+        CtlError: `config` if this machine has no such program.
     """
     if shutil.which(word) is None:
         what = f"there is no program {word!r}" if word else "the program has no name"

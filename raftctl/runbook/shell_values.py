@@ -1,12 +1,13 @@
 """Fills the placeholders of a command, so that no value becomes a command of its own.
 
-A command runs without a shell, but `ssh` and `sh -c` give their words to one. There a value is
-quoted for the place where it stands: outside quotes, or inside those that the template has for that
-shell. If two shells read it, `_` replaces the characters that they would interpret.
+A command runs without a shell, but `ssh` and `sh -c` pass their arguments to a shell. There a value is quoted
+for the place where it stands: outside quotes, or inside the quotes that the template has for that shell. If
+two shells read a value, `_` replaces the characters that the shells would interpret.
 
-Parameters of runbooks are words where the template has no quotes, as they were typed at a prompt:
-`curl vim` is two packages, and `~` and `*` count. None begins another command. A parameter that is
-the whole script is a script.
+Where the template has no quotes, a parameter of a runbook is split into words, as if it were typed at a
+prompt: `curl vim` is two packages, and `~` and `*` are expanded. But no parameter can begin another command.
+A parameter that is the whole script runs as a script.
+
 Source: POSIX.1-2017, Shell Command Language, 2.2 (quoting).
 """
 
@@ -22,19 +23,19 @@ from raftctl.errors import CtlError
 from raftctl.runbook.shell_syntax import JOINS_WORDS
 
 _TAKES_SCRIPT: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh", "su", "runuser"})
-"""Programs that give the word behind `-c` to a shell."""
+"""Programs that pass the argument of `-c` to a shell."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c|--command")
 _NESTED: Final = re.compile(
     r"\$['(]|`|<<|(?<!\S)#|(?<![\w.-])(?:sh|bash|dash|zsh|ksh|fish|csh|tcsh|su|runuser|eval|ssh|autossh|pdsh|clush)(?![\w.-])"
 )
-"""Inside these a value is read by two shells, or by other rules."""
+"""Matches constructs inside which a value is read by two shells, or by different quoting rules."""
 _HARMLESS: Final = re.compile(r"(?!-)[\w .:@%+=,/-]*")
 _INTERPRETED: Final = re.compile(r"^-|[^\w .:@%+=,/-]")
 _SPECIAL_IN_DOUBLE: Final = re.compile(r'([\\"$`])')
 
 
 _WORD: Final = re.compile(r"[\w.:@%+=,/~*?\[\]$-]*")
-"""A word in which a shell finds names of files and variables, but no command."""
+"""Matches a word in which a shell may expand file names and variables, but finds no command."""
 _PLACEHOLDER: Final = re.compile(r"\{\w[\w-]*\}")
 _WITH_VALUE: Final = re.compile(r"-[A-Za-z]*[BbcDEeFIiJLlmOopQRSWw]")
 """Options of ssh whose value is the next word."""
@@ -44,7 +45,7 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     """Return the words of a runbook's command with its parameters.
 
     Raises:
-        CtlError: `config`, two shells would read a value and interpret it.
+        CtlError: `config` if two shells would read a value and interpret it.
     """
     filled = fill(words, values, lambda text: _ScriptOfRunbook(text, where))
     if _remote_command(words) == words[-1:] and _PLACEHOLDER.fullmatch(words[-1]):
@@ -74,10 +75,10 @@ def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[s
 
 
 def check_harmless(value: str, what: str, where: str) -> None:
-    """Check text that a node sent. It may reach a shell that raftctl does not know of.
+    """Check text that a node sent, because the text may reach a shell that raftctl does not know of.
 
     Raises:
-        CtlError: `config`, it has characters that a shell interprets, or looks like an option.
+        CtlError: `config` if the text has characters that a shell interprets, or looks like an option.
     """
     if _HARMLESS.fullmatch(value) is None:
         raise CtlError(
@@ -88,7 +89,7 @@ def check_harmless(value: str, what: str, where: str) -> None:
 
 
 def _remote_command(words: Sequence[str]) -> Sequence[str]:
-    """Return the words behind `ssh`, its options and the host."""
+    """Return the words that follow `ssh`, its options and the host."""
     programs = [word.rpartition("/")[2] for word in words]
     at = programs.index("ssh") + 1 if "ssh" in programs else len(words)
     while at < len(words) and words[at].startswith("-"):
@@ -97,7 +98,7 @@ def _remote_command(words: Sequence[str]) -> Sequence[str]:
 
 
 class _Script:
-    """The text that a shell reads, from its beginning: `fill` takes its parts in order."""
+    """Tracks the quoting of a script as a shell reads it. `fill` must get the parts of the script in order."""
 
     def __init__(self, text: str) -> None:
         self._is_clear = _NESTED.search(text) is None
@@ -113,11 +114,11 @@ class _Script:
         return filled
 
     def _read(self, text: str) -> None:
-        """Follow the quotes."""
+        """Update the quoting state with literal text of the script."""
         letters = iter(text)
         for letter in letters:
             if letter == "\\" and self._quote != "'":
-                if next(letters, None) is None:  # it would take the first character of the value
+                if next(letters, None) is None:  # a trailing backslash would escape the first character of the value
                     self._is_clear = False
             elif letter == self._quote:
                 self._quote = ""

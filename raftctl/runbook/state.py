@@ -1,10 +1,10 @@
 """What a run must remember after a crash, as a typed value, and its form in journals.
 
-A runbook declares a subclass of `State`. Journals and the cluster's lock hold it as a flat JSON
-object, the *facts*, which each record of a journal adds to. Rules:
+A runbook declares a subclass of `State`. Journals and the cluster's lock hold the state as a flat JSON
+object, whose fields are called *facts*. Each record of a journal can add facts. Rules:
 
-1. Every field has a default, as a journal of an earlier version may lack it.
-2. The name of a fact never changes. `msgspec.field(name=...)` keeps it if the field is renamed.
+1. Every field has a default, as a journal of an earlier version may lack the field.
+2. The name of a fact never changes. `msgspec.field(name=...)` keeps the name if the field is renamed.
 3. A field whose encoded name ends with `_` is a dict by node, and is stored as one fact for each
    node: `life_` becomes `life_1`, `life_2` and so on.
 4. Facts whose names begin with `process_` stay on this machine. They hold commands, and perhaps
@@ -31,8 +31,8 @@ class State(msgspec.Struct, kw_only=True):
 
     Attributes:
         cluster: The name of the cluster.
-        took_over: The unfinished runs whose work this one has taken over. The runner sets it.
-        repairs: Whether the run rebuilds its node because the node is faulty. The runner sets it.
+        took_over: The unfinished runs whose work this run has taken over. The runner sets this field.
+        repairs: Whether the run rebuilds its node because the node is faulty. The runner sets this field.
     """
 
     cluster: str = ""
@@ -55,7 +55,7 @@ def state_of(facts: Mapping[str, Any], kind: type[S]) -> S:
     """Return the state in the facts of a journal or a lock. Unknown facts are ignored.
 
     Raises:
-        CtlError: `journal_damaged`, a fact has the wrong type.
+        CtlError: `journal_damaged` if a fact has the wrong type.
     """
     fields: Facts = {}
     for name, value in facts.items():

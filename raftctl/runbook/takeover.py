@@ -7,10 +7,10 @@ The simple answer is to start again. But the rules of a new run refuse a cluster
 To resume blindly is wrong, too: the first steps may no longer be in effect, and any client that can
 write the lock could choose what raftctl runs.
 
-The design: the lock holds the progress of its run, and stays when it expires. The same command starts
-from the first step if its rules hold. If they fail only because of the earlier run's steps, the
-command continues from that run's progress, with a journal of its own. Parameters and commands always
-come from the command line and the context, never from the cluster.
+The design: the lock holds the progress of its run, and stays when it expires. The same command starts from
+the first step if the command's rules hold. If the rules fail only because of the earlier run's steps, the
+command continues from that run's progress, with a journal of its own. Parameters and commands always come
+from the command line and the context, never from the cluster.
 Source: docs/runbooks.md.
 """
 
@@ -40,13 +40,13 @@ from raftctl.session import Session
 from raftctl.text import printable
 
 _OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
-"""Errors of planning for a member that a run has removed, or has added and not started."""
+"""The errors that planning raises for a member that a run has removed, or has added but not started."""
 _TAKEN_OVER_MAX: Final = 10
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
 
 
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
-    """Return the run that is in progress or has stopped; None if there is none, or no node can tell."""
+    """Return the run that is in progress or has stopped. Return None if there is no such run, or if no node can tell."""
     if observed.is_etcd:
         held = visible_lock(session, observed)
         run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
@@ -68,7 +68,7 @@ def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
 
 
 class Takeover(msgspec.Struct, frozen=True):
-    """The lock of an earlier run, and the progress with which the new one begins."""
+    """The lock of an earlier run, and the progress with which the new run begins."""
 
     lock: HeldLock
     progress: RunProgress
@@ -80,7 +80,7 @@ class Planned(NamedTuple):
     Attributes:
         findings: The rules of the plan after `--override`.
         earlier: The run whose steps the plan continues, if any.
-        took_over: The unfinished runs with the same goal, also if the plan starts anew.
+        took_over: The unfinished runs with the same goal, even if the plan starts anew.
     """
 
     observed: Observation
@@ -91,7 +91,7 @@ class Planned(NamedTuple):
 
 
 def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile] = ()) -> Planned:
-    """Plan a new run. `own`: dead runs of this machine with the same goal, whose locks do not count."""
+    """Plan a new run. `own` has this machine's dead runs with the same goal, whose locks do not count."""
     held = visible_lock(session, observed)
     dead = next((file for file in own if held is not None and file.run_id == held.holder.run), None)
     holder = held.blocking(observed.cluster_id) if held is not None and dead is None and observed.quorum.reached else None
@@ -99,7 +99,8 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     earlier, stage = None, held.holder.stage if held is not None else None
     is_same = stage is not None and (stage.cluster_id, stage.goal) == (observed.cluster_id, runbook.goal)
     if held is not None and stage is not None and is_same and (dead is not None or not has_journal(held.holder.run)):
-        so_far = shared(stage.progress) if dead is None else dead.progress  # a command in the lock would be forged
+        # Commands are never taken from the lock, where they could only be forged.
+        so_far = shared(stage.progress) if dead is None else dead.progress
         took_over += [*state_of(so_far.facts, State).took_over, held.holder.run]
         progress = runbook.inherit(session, observed, so_far)
         earlier = None if progress is None else Takeover(held, progress)
@@ -153,8 +154,10 @@ def _finishing(
 
 
 def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Sequence[Step]) -> list[Finding]:
-    """Return a finding if a remaining step has another driver than in the earlier run: a refusal if
-    that one cannot go on from the state of the node, else a warning.
+    """Return a finding if a remaining step has a different driver than in the earlier run.
+
+    The finding is a refusal if the new driver cannot continue from the node's state. Otherwise it is a
+    warning.
     """
     changed: dict[int, Step] = {}
     for step in left:
@@ -176,7 +179,7 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
 
 
 def _with_driver(runbook: Runbook, stage: Stage, node: int, driver: str) -> Advice:
-    """Return what to type to finish a run with its driver, whichever one the context has."""
+    """Return the command that finishes a run with the run's own driver, whichever driver the context has."""
     command = command_of(stage.command)
     if isinstance(command, Command) and (runbook.node is not None or command.options.get("driver") == driver):
         return Advice("finish it", command.with_options(driver=driver))

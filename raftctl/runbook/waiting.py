@@ -11,7 +11,7 @@ def wait_for(holds: Callable[[], object], again: Callable[[], bool], otherwise: 
     """Poll until `holds()`, for as long as `again` allows.
 
     Raises:
-        CtlError: `not_observed`, with the message `otherwise`.
+        CtlError: `not_observed`, with the message `otherwise`, if the time runs out.
     """
     while not holds():
         if not again():

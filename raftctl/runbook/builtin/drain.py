@@ -1,8 +1,7 @@
-"""drain: prepares a node for maintenance. It neither leads nor campaigns, but still votes and
-follows.
+"""drain: prepares a node for maintenance. A drained node neither leads nor campaigns, but still votes and follows.
 
-Its elections are switched off first, so that it does not regain leadership. The switch is in the
-memory of the node, so a restart or `raftctl drain NODE --undo` reverses it.
+The node's elections are switched off first, so that the node does not regain leadership. The switch is in the
+memory of the node, so a restart or `raftctl drain NODE --undo` reverses the switch.
 Source: openraft `runtime_config().elect`.
 """
 
@@ -33,21 +32,26 @@ _WAIT_S = 10.0
 
 
 class DrainParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`undo`: let the node campaign again."""
+    """The parameters of a drain. With `undo`, the node may campaign again."""
 
     node: int
     undo: bool = False
 
 
 class DrainState(State, kw_only=True):
-    """`campaigned`: whether the node did before the run. `handed_to`: the node that took over from it."""
+    """What a drain remembers.
+
+    Attributes:
+        campaigned: Whether the node's elections were switched on before the run.
+        handed_to: The node that took over leadership.
+    """
 
     campaigned: bool = True
     handed_to: int | None = None
 
 
 class Drain(Runbook):
-    """The runbook for one node, or its reversal."""
+    """The runbook that drains one node, or ends the node's drain."""
 
     name = "drain"
     state_type = DrainState
@@ -105,7 +109,7 @@ class Drain(Runbook):
         ]
 
     def _may_go(self, _run: Run, observed: Observation) -> list[Finding]:
-        """The operator stops a drained node next."""
+        """Return the rule that a quorum remains without the node, because the operator stops a drained node next."""
         return [quorum_stays(observed, self._node)]
 
     def _disable_elections(self, run: Run) -> str:

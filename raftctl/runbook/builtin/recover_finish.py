@@ -1,9 +1,8 @@
-"""recover-finish: from the one voter of a new cluster to all of its members, and the proof that
-they hold the same.
+"""recover-finish: grows a recovered cluster from one voter to all members, and proves that their data is equal.
 
-Every other node is empty, joins as a learner, catches up, and becomes a voter with all others in
-one joint change. No voter is ever removed. Nothing is rolled back after a failure: a learner does not
-change the quorum, and the run continues where it ended.
+Every other node is empty, joins as a learner, catches up, and becomes a voter together with the other new
+nodes in one joint change. No voter is ever removed. Nothing is rolled back after a failure: a learner does
+not change the quorum, and the run continues where it ended.
 Source: docs/disaster.md.
 """
 
@@ -35,9 +34,12 @@ from raftctl.text import are, human_seconds, node_list, printable
 
 
 class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`first`: the node that holds the state. `members`: the nodes that shall be voters, besides
-    those that are.
-    `timeout_s`: for each catch-up.
+    """The parameters of `recover-finish`.
+
+    Attributes:
+        first: The node that holds the state.
+        members: The nodes that become voters, in addition to the present voters.
+        timeout_s: The time limit for each catch-up.
     """
 
     cluster_id: str
@@ -71,7 +73,7 @@ class FinishRecovery(Runbook):
         return sorted(self.params.members.keys() - {self.params.first})
 
     def _voters(self, observed: Observation) -> list[int]:
-        """Return the voters afterwards: the present ones and the named ones."""
+        """Return the voters after the run: the present voters and the named nodes."""
         return sorted({self.params.first, *self.params.members, *observed.membership.voters})
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -140,7 +142,7 @@ class FinishRecovery(Runbook):
         remedy = Advice(
             "stop that node, then run on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted)
         )
-        if self.params.first in strangers:  # it holds the data to go on with
+        if self.params.first in strangers:  # the first node holds the data from which the cluster continues
             remedy = Advice(
                 f"keep the data of node {self.params.first}, and check that this plan was the one carried out there"
             )

@@ -1,9 +1,9 @@
 """rejoin-node: wipes a voter, keeps its vote, and rebuilds it from the other nodes.
 
-The steps: stop the node; make the leader append a barrier that enough other voters hold; permit the
-node to rejoin with less data; check that leader and term are unchanged; wipe; start; wait until the
-node has caught up; prove that its data equals the leader's. The barrier is written after the stop,
-so everything that the node acknowledged is at or below it.
+The steps: stop the node; make the leader append a barrier that enough other voters hold; permit the node to
+rejoin with less data; check that leader and term are unchanged; wipe; start; wait until the node has caught
+up; prove that its data equals the leader's. The barrier is written after the stop, so everything that the
+node acknowledged is at or below the barrier.
 
 Rollback: before the wipe, the permission is revoked and the node is started. After the wipe, and until
 the node holds entries beyond the barrier, the node is stopped, gets its old data back, and is started.
@@ -56,12 +56,15 @@ from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
 FOLLOW_S: Final = 30.0
-"""For the leader to resume replication to a restarted node."""
+"""The time limit for the leader to resume replication to a restarted node."""
 
 
 class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`blank`: the data directory is lost; `timeout_s`: for the catch-up, and for a person to
-    follow the manual driver.
+    """The parameters of a rejoin.
+
+    Attributes:
+        blank: Whether the data directory is lost.
+        timeout_s: The time limit for the catch-up, and for a person to follow the manual driver.
     """
 
     node: int
@@ -74,9 +77,9 @@ class RejoinState(wipe.WipeState, kw_only=True):
     """What a rejoin remembers.
 
     Attributes:
-        incarnation: That of the node when the plan was made.
-        transfers: Whether the node led then.
-        ran: Whether its engine ran then.
+        incarnation: The node's incarnation when the plan was made.
+        transfers: Whether the node led when the plan was made.
+        ran: Whether the node's engine ran when the plan was made.
         stops_writes: Whether the plan says that writes stop while the node is away.
         leader: The node that wrote the barrier and granted the permission, in `term`.
     """
@@ -109,13 +112,16 @@ class Rejoin(Runbook):
         self.rolled_back = f"node {params.node} has its old data"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
-        """A run that has not stopped its node, or whose rebuilt node is damaged again, is not worth finishing."""
+        """Return the progress of an earlier run, or None to start anew.
+
+        A run is not continued if it has not begun to stop its node, or if the rebuilt node is damaged again.
+        """
         status = observed.status(self._target)
         is_damaged = status is not None and status.is_damaged and status.recovering is None and "start" in progress.done
         return None if is_damaged or "stop" not in progress.begun else with_own_driver(session, self.params, progress)
 
     def why_needless(self, run: Run, observed: Observation) -> str:
-        """Retired data that is newer than the run shows that another run has wiped the node."""
+        """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
         node, state = self._target, self.state
         if state.wipe_order or state.retired_before is None or run.progress.undoing or not self.still_holds(observed):
             return ""
@@ -245,11 +251,11 @@ class Rejoin(Runbook):
     # -- the rules of the steps --------------------------------------------------------------------
 
     def _rules_to_stop(self, _run: Run, observed: Observation) -> list[Finding]:
-        """A running node is stopped only if a new run could stop it, however long ago this one began."""
+        """Return the rules for the stop. A running node is stopped only if a new run could stop it now."""
         node = self._target
         rules = rejoin_rules(observed, node, None) if observed.runs(node) else []
         stays = quorum_stays(observed, node, planned=self.state.stops_writes)
-        return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission are this run's
+        return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission belong to this run
 
     def _rules_to_wipe(self, run: Run, observed: Observation) -> list[Finding]:
         node, order = self._target, self.state.wipe_order
@@ -259,11 +265,11 @@ class Rejoin(Runbook):
             and order
             and (wipe.recovers(status, order) or (not status.stopped and wipe.is_seen(run, self.state, node)))
         ):
-            return []  # it is wiped already
+            return []  # the node is wiped already
         return self._rules_to_stop(run, observed) if observed.runs(node) else wipe_rules(observed, node)
 
     def _rules_to_undo(self, _run: Run, observed: Observation) -> list[Finding]:
-        """Only a node that may have been wiped is stopped by an undo."""
+        """Return the rules for an undo. An undo stops the node only if the node may have been wiped."""
         if self.state.wipe_order is None:
             return []
         return [quorum_stays(observed, self._target, planned=self.state.stops_writes)]
@@ -277,10 +283,10 @@ class Rejoin(Runbook):
             raise CtlError("refused", message, rule_ids=["identity"], hint="run the command again to make a new plan")
 
     def _stop(self, run: Run) -> str:
-        """Record the run of the engine that ends here: the wipe applies to it alone."""
+        """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""
         status = status_if_up(run.client, self._target)
         self._check_identity(status)
-        if status is not None and status.leads and not status.stopped:  # it was elected since the plan
+        if status is not None and status.leads and not status.stopped:  # the node was elected after the plan was made
             hand_over(run, self._target)
         if status is not None:
             self.state.engine_run = status.engine_run
@@ -295,15 +301,16 @@ class Rejoin(Runbook):
 
     def _start_again(self, run: Run) -> None:
         if not self.state.ran and not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
-            return  # its engine was stopped before the run, too
+            return  # the node's engine was stopped before the run, too
         self._driver(run).start()
         if self.state.ran_wiped:
             self._until_followed(run)
             disarm(run, self._target)
 
     def _until_followed(self, run: Run) -> None:
-        """The old log replaced the present one, so the leader must resume replication before the
-        permission is revoked.
+        """Wait until the leader replicates to the node again.
+
+        The undo has put the old log back, so replication must resume before the permission is revoked.
         """
 
         def follows() -> object:
@@ -314,8 +321,9 @@ class Rejoin(Runbook):
         run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
 
     def _protect(self, run: Run) -> str:
-        """Barrier and permission must come from one leader in one term; both are repeated if the
-        leader changes.
+        """Write the barrier and grant the permission.
+
+        Both must come from one leader in one term, so both are repeated if the leader changes.
         """
 
         def attempt() -> str:
@@ -336,8 +344,10 @@ class Rejoin(Runbook):
     def _revoke_permission(self, run: Run) -> None:
         if self.state.ran_wiped and not self._why_gone(observed := run.client.observe()):
             if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
-                self._driver(run).start()  # no leader is elected without it; it lacks the barrier, and cannot win
-            allow_revert(run, self._target)  # it lost what it acknowledged since, so the leader must ignore that
+                # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
+                self._driver(run).start()
+            # The undo discards what the node acknowledged after the wipe, so the leader must accept the shorter log.
+            allow_revert(run, self._target)
         else:
             disarm(run, self._target)
 
@@ -357,7 +367,9 @@ class Rejoin(Runbook):
         return self.state.barrier.log_id
 
     def _protect_until_now(self, run: Run) -> None:
-        """Repeat barrier and permission unless leader and term are unchanged, and the node has not run."""
+        """Repeat the barrier and the permission, unless the leader and the term are unchanged and the node
+        has not run since.
+        """
         again = run.poll(leader_wait_s(run), every_s=0.2)
         while why := self._why_unprotected(run):
             run.note(f"{why}; repeating the previous step")
@@ -414,7 +426,9 @@ class Rejoin(Runbook):
         return str(self.state.proof)
 
     def why_no_undo(self, run: Run) -> str | None:
-        """After the wipe an undo is possible until the node holds entries beyond the barrier."""
+        """Return why the run cannot be undone. After the wipe, an undo is possible until the node holds
+        entries beyond the barrier.
+        """
         return wipe.why_not_taken_back(run, self.state, self._target) if run.has_begun("wipe") else None
 
     def secure(self, run: Run) -> None:
@@ -437,20 +451,22 @@ def rollback_note(until: str) -> Advice:
 
 
 def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | None:
-    """Return the retired data of a node that no wipe of this run will name; None if it is not known."""
+    """Return the names of the retired data that the node had before this run, or None if that is not known."""
     listing = None if status is None else session.engine.retired([status.node_id])[status.node_id]
     if status is None or not isinstance(listing, RetiredList):
         return None
     names = [one.name for one in listing.items]
-    return names[:-1] if status.recovering is not None and status.last_log is None else names  # that wipe is continued
+    # This run continues the node's last wipe, so that wipe's data does not count as earlier data.
+    return names[:-1] if status.recovering is not None and status.last_log is None else names
 
 
 def with_own_driver(session: Session, params: RejoinParams, progress: RunProgress) -> RunProgress:
-    """Return the progress of an earlier run for one with these parameters, which may skip the step
-    that checks its driver.
+    """Return the progress of an earlier run, with the driver of `params`.
+
+    The driver is checked here, because the continued run may skip the step that checks the driver.
 
     Raises:
-        CtlError: `config`, the settings of the driver are missing or wrong.
+        CtlError: `config` if the settings of the driver are missing or wrong.
     """
     check_driver(session, params.node, params.driver, wipes=not params.blank)
     return msgspec.structs.replace(progress, facts=progress.facts | {"driver": params.driver})

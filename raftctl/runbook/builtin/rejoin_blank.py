@@ -1,13 +1,14 @@
 """rejoin-node --blank: re-admits a voter that lost its data directory, and with it its vote.
 
-For Raft a blank node is a new server with the id and addresses of the old one. With permission, the
-leader adds it as a learner, and once it has caught up, replaces the old incarnation with the new
-one in one joint change. This runbook grants the permission, again if the leader changes before it
-is used, waits, and compares the data. Rollback: the permission is revoked, until the new incarnation is
-in the configuration. From then on every leader finishes the change.
+For Raft a blank node is a new server with the id and addresses of the old server. With permission, the leader
+adds the node as a learner. Once the node has caught up, the leader replaces the old incarnation with the new
+incarnation in one joint change. This runbook grants the permission, waits, and compares the data. If the
+leader changes before the permission is used, the runbook grants the permission again. Rollback: the
+permission is revoked, until the new incarnation is in the configuration. From then on every leader finishes
+the change.
 
-An older copy of the directory may lack votes, so it counts as lost. The node moves the copy aside first,
-and starts empty. That is not rolled back: the copy can never be used again, and is kept.
+An older copy of the directory may lack votes, so it counts as lost. The node moves the copy aside first, and
+starts empty. The move is not rolled back: the copy can never be used again, and is kept.
 Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
@@ -58,7 +59,7 @@ class BlankState(State, kw_only=True):
     Attributes:
         starts: Whether the node was down when the plan was made, so that the run starts it.
         retires: Whether the plan allows the run to set an older copy of the directory aside.
-        incarnation: The one that will be admitted; empty until it was seen.
+        incarnation: The incarnation that will be admitted; empty until it was observed.
         allowed_again: How often a new leader was granted the permission.
     """
 
@@ -87,7 +88,7 @@ class RejoinBlank(Runbook):
         self.command = with_driver(Command("rejoin-node", params.node, blank=True), [params.driver])
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
-        """A node whose directory has changed again needs a new run."""
+        """Return the progress of an earlier run. If the node's directory has changed again, return None to start anew."""
         status, known = observed.status(self._target), state_of(progress.facts, BlankState).incarnation
         is_other = status is not None and known not in {"", status.incarnation}
         return None if is_other else with_own_driver(session, self.params, progress)
@@ -179,7 +180,7 @@ class RejoinBlank(Runbook):
         done, state = run.progress.done, self.state
         starts, retires = state.starts and "start" not in done, state.retires and "retire" not in done
         found = blank_rules(observed, self._target, None, starts=starts, retires=retires)
-        # The older copy may be that of a node that was recovering, which `no-lock` takes for another run.
+        # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
         return [one for one in found if not (retires and one.rule == "no-lock")]
 
     def _retire(self, run: Run) -> str:
@@ -209,7 +210,7 @@ class RejoinBlank(Runbook):
         return f"node {node} runs with an empty data directory"
 
     def _preflight(self, run: Run) -> str:
-        """Only the incarnation seen here will be admitted."""
+        """Record the node's new incarnation. Only this incarnation will be admitted."""
         self.state.incarnation = retry_on_leader_change(run, lambda: run.client.status(self._target)).incarnation
         return f"all checks passed, and the new incarnation is {self.state.incarnation[:8]}"
 
@@ -229,7 +230,9 @@ class RejoinBlank(Runbook):
         return retry_on_leader_change(run, attempt)
 
     def _admit(self, run: Run) -> str:
-        """The permission ends with the leader, so a new leader is granted another one."""
+        """Wait until a leader admits the node. A permission ends with its leader's term, so each new leader
+        gets a new permission.
+        """
         again = run.poll(ADMIT_S, every_s=_POLL_EVERY_S)
         while not self._is_admitted(observed := run.client.observe()):
             replication = observed.replication(self._target)
@@ -251,7 +254,7 @@ class RejoinBlank(Runbook):
         """Check that the node has the incarnation that the plan saw.
 
         Raises:
-            CtlError: `refused`, the incarnation has changed again.
+            CtlError: `refused` if the incarnation has changed again.
         """
         status = status_if_up(run.client, self._target)
         if status is not None and status.incarnation != self.state.incarnation:
@@ -285,8 +288,10 @@ class RejoinBlank(Runbook):
         return f"node {self._target} {role}, after {human_seconds(seconds)}"
 
     def _is_replaced(self, observed: Observation) -> bool:
-        """The committed configuration names only the new incarnation, and the node follows and
-        knows that it was admitted.
+        """Return whether the replacement is complete.
+
+        The committed configuration must name only the new incarnation. The node must follow the leader, and
+        must know that it was admitted.
         """
         incarnations = observed.membership.incarnations.get(self._target, ())
         is_only = list(incarnations) == [self.state.incarnation]

@@ -1,9 +1,9 @@
 """replace-node: replaces a voter with a new node, in one joint change.
 
-The new node catches up as a learner first, so the failure tolerance does not drop; the old one may
-be dead. One joint change adds the new voter and removes the old one, so the number of voters stays
-the same. Rollback: until the change of voters is committed, the new node is removed again. Afterwards,
-reversing it is another run.
+The new node catches up as a learner first, so the failure tolerance does not drop. The old node may be dead.
+One joint change adds the new voter and removes the old voter, so the number of voters stays the same.
+Rollback: until the change of voters is committed, the new node is removed again. After that, only another run
+can reverse the replacement.
 Source: dissertation 4.2 to 4.4; etcd operations guide (replace a failed member: remove, then add;
 here the other way round).
 """
@@ -48,7 +48,7 @@ from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`timeout_s`: for the catch-up."""
+    """The parameters of a replacement. `timeout_s` is the time limit for the catch-up."""
 
     old: int
     new: int
@@ -57,7 +57,7 @@ class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReplaceState(State, kw_only=True):
-    """`was_learner`: whether the new node was a learner before the run."""
+    """What a replacement remembers. `was_learner` says whether the new node was a learner before the run."""
 
     was_learner: bool = False
     catch_up_s: float | None = None
@@ -203,7 +203,7 @@ class ReplaceNode(Runbook):
             expect = same_members(observed)
             if not is_settled(observed):
                 return
-            if expect.leader == old:  # it was elected again
+            if expect.leader == old:  # the old node was elected again
                 hand_over(run, old)
             elif observed.role(old) == Role.LEARNER and observed.role(new) == Role.VOTER:
                 run.client.remove_member(old, expect=expect, wait_s=BARRIER_WAIT_S)

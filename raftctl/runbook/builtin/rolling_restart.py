@@ -1,11 +1,10 @@
 """rolling-restart: restarts all nodes one at a time, while the cluster accepts writes.
 
-Followers come first, the leader last, after a transfer of leadership. The next node follows once
-the last one is back and the cluster is healthy. The driver `http` restarts the engine inside the
-process, which reads node.toml again; the others restart the process, which an upgrade needs.
-Rollback: a stopped node is started.
-After a crash: the engine run of a node is recorded before the stop. A node with another engine run
-was restarted.
+Followers come first, the leader last, after a transfer of leadership. The next node follows once the previous
+node is back and the cluster is healthy. The driver `http` restarts the engine inside the process, which reads
+node.toml again; the other drivers restart the process, which an upgrade needs. Rollback: a stopped node is
+started. After a crash: the engine run of a node is recorded before the stop. If the node has a different
+engine run later, it was restarted.
 Source: etcd operations guide (one member at a time, the leader last).
 """
 
@@ -37,12 +36,16 @@ from raftctl.session import Session
 from raftctl.text import are, counted, node_list
 
 NO_NODE: Final = 0
-"""For rules that exclude one node, if there is none to exclude."""
+"""A node id that matches no node, for rules that take a node to exclude."""
 
 
 class RestartParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`only`: these nodes; empty: all members. `drivers`: by node. `timeout_s`: for one node to
-    return and follow.
+    """The parameters of a rolling restart.
+
+    Attributes:
+        only: The nodes to restart. If empty, all members are restarted.
+        drivers: The driver of each node.
+        timeout_s: The time limit for one node to return and follow the leader.
     """
 
     only: list[int] = []
@@ -56,7 +59,8 @@ class RestartState(State, kw_only=True):
     Attributes:
         order: The nodes to restart.
         stops_writes: Whether the plan says that writes stop; None in a journal of version 0.3.
-        engine_runs: The run of each node's engine before its restart, once that has begun.
+        engine_runs: The run of each node's engine before the restart. A node is entered once its restart has
+            begun.
     """
 
     order: list[int] = msgspec.field(default=[])
@@ -64,13 +68,13 @@ class RestartState(State, kw_only=True):
     engine_runs: dict[int, EngineRun] = msgspec.field(default={}, name="life_")
 
     def quorum_stays(self, observed: Observation, node: int) -> Finding:
-        """Return the rule for stopping a node. Fewer than three voters have no quorum without one."""
+        """Return the rule for stopping a node. With fewer than three voters, stopping any voter loses the quorum."""
         is_planned = len(observed.membership.voters) < 3 and self.stops_writes is not False
         return quorum_stays(observed, node, planned=is_planned)
 
 
 class RollingRestart(Runbook):
-    """The runbook for all nodes, or some."""
+    """The runbook that restarts all nodes, or the chosen nodes."""
 
     name = "rolling-restart"
     state_type: ClassVar[type[State]] = RestartState
@@ -112,7 +116,7 @@ class RollingRestart(Runbook):
         return [self.step_of(node) for node in self.state.order]
 
     def step_of(self, node: int) -> Step:
-        """Restart one node; also a step of other runbooks."""
+        """Return the step that restarts one node. Other runbooks use this step too."""
         driver = self.params.drivers.get(node, "http")
         return Step(
             name=f"restart-{node}",
@@ -160,11 +164,11 @@ class RollingRestart(Runbook):
         return driver_of(run, node, name, self.state.cluster, self.params.timeout_s)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
-        """Check the driver of a node. The restart of etcd overrides this, as it has other drivers."""
+        """Check the driver of a node. The runbook for etcd overrides this method, because etcd has different drivers."""
         self._driver(run, node).check()
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
-        """Wait until the cluster is healthy, as the last node has only just returned."""
+        """Wait until the cluster is healthy, because the previous node has only just returned."""
         if node not in self.state.engine_runs:  # otherwise its restart has already started
             wait_until_healthy(run, self.params.timeout_s)
 
@@ -227,8 +231,10 @@ def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> Command:
 
 
 def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
-    """Return the progress of a run that starts the node which an earlier run left stopped, and then
-    restarts all others: they may have got new settings since. None: no node was left stopped.
+    """Return the progress for a run that first starts the node which an earlier run left stopped.
+
+    The run then restarts all other nodes, because their settings may have changed since the earlier run. The
+    result is None if no node was left stopped.
     """
     order = restart_order(observed, only)
     stopped = [node for node in order if [f"restart-{node}"] == progress.begun[-1:] and not observed.runs(node)]
@@ -248,7 +254,7 @@ def _sentence(node: int, driver: str, observed: Observation) -> str:
 
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
-    """Return what the driver `http` applies, and what it does not."""
+    """Return which changes a restart with the driver `http` applies, and which changes it does not apply."""
     old = [node for node in inside if (status := observed.status(node)) is not None and status.version.startswith("0.1.")]
     new = [node for node in inside if node not in old]
     parts = []

@@ -38,11 +38,11 @@ from raftctl.text import human_seconds, printable
 TIME_LIMIT_S: Final = 300.0
 """Limit for one command. A service manager gives a process 90 s to stop before it kills it."""
 SEEN_S: Final = 60.0
-"""Limit for the node to show the effect: a start replays the log."""
+"""The time limit for the node to show the effect of a command. A start needs time to replay the log."""
 _NAMES: Final = frozenset(
     {
         *("node", "cluster", "recover_until", "reason", "expect_boot", "retired"),
-        *("name", "initial_cluster", "member_id"),  # of a member of etcd
+        *("name", "initial_cluster", "member_id"),  # the placeholders for a member of etcd
     }
 )
 _RETIRED: Final = re.compile(r"[\w.:@%+=,/~-]*retired-[0-9TZ-]+")
@@ -61,7 +61,7 @@ def words_of(template: str, values: Mapping[str, object], where: str) -> list[st
     """Return the argument list of a template.
 
     Raises:
-        CtlError: `config`, naming the error in the template.
+        CtlError: `config` if the template is invalid.
     """
     check_plain(template, where)
     try:
@@ -95,7 +95,7 @@ def check_templates(
     examples: Mapping[str, str] = _EXAMPLES,
     context: str = "NAME",
 ) -> dict[str, str]:
-    """Check all commands of a node in advance; return the program of each.
+    """Check all commands of a node in advance, and return the program of each command.
 
     Args:
         wipes: Whether the node is going to be wiped; a restart needs no command for that.
@@ -104,7 +104,7 @@ def check_templates(
         context: The name of the context, for messages.
 
     Raises:
-        CtlError: config.
+        CtlError: `config` if a command is missing or invalid.
     """
     programs: dict[str, str] = {}
     for verb, example in examples.items():
@@ -122,7 +122,7 @@ def time_limit_s(entry: NodeEntry) -> float:
 
 
 def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
-    """Warn once of each command of a node that may expect a shell."""
+    """Warn once about each command of a node that may expect a shell."""
     for verb in (*_EXAMPLES, "load"):
         for warning in doubts_about(getattr(entry, verb) or "", _NAMES, f"{verb} of node {node}"):
             if warning not in output.warnings:
@@ -132,10 +132,10 @@ def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
 def run_words(
     words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None], stdin: Path | None = None
 ) -> str:
-    """Run one command, show its output as it arrives, and return it.
+    """Run one command, show its output as it arrives, and return the output.
 
     Raises:
-        CtlError: `command_failed`, with its exit status and last lines.
+        CtlError: `command_failed` if the command fails. The message has the exit status and the last lines.
     """
     report(f"$ {shlex.join(words)}")
     try:
@@ -159,7 +159,7 @@ def run_words(
 
 
 def _environment(program: str) -> dict[str, str]:
-    """Return the environment of a command. Secrets are for raftctl alone."""
+    """Return the environment of a command. raftctl's secrets are passed on only if the program is raftctl itself."""
     is_ours = os.path.basename(program) == "raftctl"  # noqa: PTH119 (a word of a command)
     hidden = () if is_ours else [f"RAFTCTL_{name}" for name in SECRETS]
     return {name: value for name, value in os.environ.items() if name not in hidden}
@@ -182,7 +182,7 @@ def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], report: 
 
 
 class CommandDriver:
-    """The commands for one node. `report` shows a line of their output."""
+    """Runs the context's commands for one node. `report` shows a line of a command's output."""
 
     name = "command"
     names_retired = True
@@ -236,7 +236,8 @@ class CommandDriver:
         """Run one command; return its output.
 
         Raises:
-            CtlError: `command_failed`, with its exit status and last lines.
+            CtlError: `command_failed` if the command fails. The message has the exit status and the last
+                lines.
         """
         where = f"{verb} of node {self._node}"
         values = {"node": self._node, "cluster": self._cluster} | dict(more or {})
@@ -266,7 +267,7 @@ class _Lines:
         if not self._selector.select(seconds):
             return
         data = os.read(self._stream.fileno(), 65536)
-        if not data:  # closed, while the process is still running
+        if not data:  # the output is closed, but the process is still running
             time.sleep(seconds)
             return
         *lines, self._rest = (self._rest + data).split(b"\n")

@@ -34,10 +34,11 @@ class HttpDriver:
         report: Callable[[str], None],
         retry_s: float = START_STOP_S,
     ) -> None:
-        """
+        """Create the driver for one node.
+
         Args:
-            report: shows a line while the node does not answer.
-            retry_s: how long requests are repeated, and how long to wait for the effect.
+            report: Shows a line while the node does not answer.
+            retry_s: How long requests are repeated, and how long to wait for the effect.
         """
         self._client = client
         self._node = node
@@ -47,7 +48,7 @@ class HttpDriver:
         self._retry_s = retry_s
 
     def check(self) -> None:
-        """The plan has reached the endpoint, and has checked the caller's role."""
+        """Check nothing, because the plan has already reached the endpoint and checked the caller's role."""
 
     def stop(self) -> None:
         self._until(lambda: self._client.stop_raft(self._node), lambda status: status.stopped, "stop")
@@ -72,8 +73,10 @@ class HttpDriver:
         self._until(lambda: self._client.start_raft(self._node), lambda status: not status.stopped, "start")
 
     def _until(self, act: Callable[[], object], seen: Callable[[NodeStatus], bool], verb: str) -> None:
-        """Send the request until it is answered, then wait for the effect. If the request cannot
-        reach the node or is not allowed, the effect may have happened anyway.
+        """Send the request until it is answered, then wait for the effect.
+
+        If the request cannot reach the node or is not allowed, the step still succeeds if the effect is
+        already there.
         """
         try:
             self._answered(act)
@@ -95,7 +98,8 @@ class HttpDriver:
         """Repeat a request until it is answered.
 
         Raises:
-            CtlError: `reply_lost`, also for a refusal after a lost reply.
+            CtlError: `reply_lost` if the outcome is unknown. That includes a refusal that follows a lost
+                reply.
         """
         again = self._poll(self._retry_s)
         is_lost = is_reported = False
@@ -131,7 +135,7 @@ class LocalDriver:
         self._sandbox.check_has(node)
 
     def check(self) -> None:
-        """The constructor has found the node in the local cluster."""
+        """Check nothing, because the constructor has already found the node in the local cluster."""
 
     def stop(self) -> None:
         self._sandbox.stop(self._node)
@@ -153,5 +157,5 @@ class LocalDriver:
 
 
 def _name(retired: str) -> str:
-    """Return the name of the directory; a node may answer with its path."""
+    """Return the name of a directory with retired data. A node may report the directory's whole path."""
     return Path(retired).name

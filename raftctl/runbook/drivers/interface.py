@@ -7,7 +7,7 @@
 
 Rules:
 1. Every method may be repeated. A wipe that is repeated with the same order does nothing.
-2. A method returns once its effect is observed. After a lost reply it checks the node.
+2. A method returns once its effect is observed. After a lost reply, the method checks the node.
 3. Waits use the `poll` of the run, which renews the lock of the cluster.
 Source: docs/runbooks.md.
 """
@@ -29,14 +29,14 @@ another try.
 """
 
 START_STOP_S: Final = 30.0
-"""A stop waits for writes in progress, a start replays the log."""
+"""The time limit for a stop or a start. A stop waits for writes in progress, and a start replays the log."""
 
 
 class WipeOrder(msgspec.Struct, frozen=True, kw_only=True, rename={"engine_run": "life"}):
-    """`engine_run`: the run that was stopped before the barrier `recover_until`. The order applies
-    to no other run.
+    """The instruction to wipe a node.
 
-    Journals call it `life`.
+    `engine_run` is the run of the engine that was stopped before the barrier `recover_until`. The order
+    applies to no other run. In journals, that field is called `life`.
     """
 
     recover_until: LogId
@@ -47,8 +47,9 @@ class WipeOrder(msgspec.Struct, frozen=True, kw_only=True, rename={"engine_run":
 class Driver(Protocol):
     """Controls one node.
 
-    `undoes_wipes`: old data can be restored; `names_retired`: a wipe, even a repeated one, returns
-    where the old data is.
+    Attributes:
+        undoes_wipes: Whether the driver can restore the old data.
+        names_retired: Whether a wipe, even a repeated wipe, returns where the old data is.
     """
 
     name: str
@@ -56,16 +57,16 @@ class Driver(Protocol):
     names_retired: bool
 
     def check(self) -> None:
-        """Try the way to the node's machine, and change nothing."""
+        """Check that the driver can reach the node's machine, without changing anything."""
 
     def stop(self) -> None:
         """Return when the engine is stopped."""
 
     def wipe(self, order: WipeOrder) -> str:
-        """Wipe the node; return where the old data is kept. Only after `stop`."""
+        """Wipe the node, and return where the old data is kept. Call this method only after `stop`."""
 
     def restore(self, retired: str) -> None:
-        """Restore the old data. Only after `stop`; refused if the node has newer entries."""
+        """Restore the old data. Call this method only after `stop`. The restore is refused if the node has newer entries."""
 
     def start(self) -> None:
         """Return when the engine is running."""

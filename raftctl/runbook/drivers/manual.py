@@ -1,8 +1,8 @@
 """The driver `manual`: prints instructions for the operator, and waits for the effect.
 
-For nodes that raftctl cannot control. A wipe cannot be observed while the process is down, so wipe
-and start are one request: it is done when the node answers and is recovering up to the barrier of
-this run.
+This driver is for nodes that raftctl cannot control. A wipe cannot be observed while the process is down, so
+the operator is asked to wipe and start the node together. The wipe is done when the node answers and is
+recovering up to the barrier of this run.
 Source: docs/runbooks.md.
 """
 

@@ -25,11 +25,10 @@ from raftctl.session import Session
 
 
 def check_commands_are_ours() -> None:
-    """Check who can change the commands of the context.
+    """Check that no other user can change the commands of the context.
 
     Raises:
-        CtlError: `config`, other users can change the file with the commands that raftctl is going to
-            run.
+        CtlError: `config` if other users can change the file with the commands that raftctl is going to run.
     """
     path = config_path()
     try:
@@ -47,8 +46,8 @@ def check_commands_are_ours() -> None:
 
 
 def _is_private_group(group: int) -> bool:
-    """Whether a group consists of the user of the same name, as many distributions make one for
-    each.
+    """Return whether a group has this user's name and no other member. Many distributions create such a group
+    for each user.
     """
     try:
         found, user = grp.getgrgid(group), pwd.getpwuid(os.geteuid())
@@ -58,10 +57,11 @@ def _is_private_group(group: int) -> bool:
 
 
 def driver_name(session: Session, node: int, asked: str | None) -> str:
-    """Return the driver's name.
+    """Return the name of a node's driver.
 
     Raises:
-        CtlError: `usage`, there is none of that name; config, others could change its commands.
+        CtlError: `usage` if there is no such driver; `config` if other users could change the driver's
+            commands.
     """
     name = asked or session.settings.node(node).driver
     if name not in DRIVERS:
@@ -73,8 +73,10 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
 
 
 def with_driver(command: Command, names: Iterable[str]) -> Command:
-    """Return a command with its `--driver`: none for the default, or for several, which only a
-    context can name.
+    """Return a command with its `--driver` option.
+
+    The option is omitted for the default driver. It is also omitted for several drivers, which only a context
+    can name.
     """
     name, *others = {*names} or {"http"}
     if others or name == "http":
@@ -86,7 +88,7 @@ def check_driver(session: Session, node: int, name: str, *, wipes: bool = False)
     """Check the settings of a node's driver before the first node is restarted.
 
     Raises:
-        CtlError: `usage`, there is no such driver; config, its settings are missing or wrong.
+        CtlError: `usage` if there is no such driver; `config` if the driver's settings are missing or wrong.
     """
     if driver_name(session, node, name) == "command":
         for where, program in check_templates(session.settings.node(node), node, wipes=wipes).items():

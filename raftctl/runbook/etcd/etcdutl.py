@@ -1,4 +1,4 @@
-"""etcd's own program that makes the data directory of a member from a snapshot.
+"""Runs `etcdutl`, etcd's own program that creates the data directory of a member from a snapshot.
 
 Source: etcd's etcdutl/snapshot/v3_snapshot.go; its guide to disaster recovery (revision bump).
 """
@@ -29,14 +29,18 @@ TO_GET_ETCDUTL: Final = Advice(
 
 
 class Etcdutl(msgspec.Struct, frozen=True):
-    """`bumps`: whether it has --bump-revision and --mark-compacted."""
+    """An installed `etcdutl`. `bumps` says whether the program has --bump-revision and --mark-compacted."""
 
     program: str
     version: str
     bumps: bool
 
     def revision_of(self, snapshot: Path, again: Poll = poll) -> int:
-        """Return the latest revision in a snapshot. Raises: CtlError: damaged."""
+        """Return the latest revision in a snapshot.
+
+        Raises:
+            CtlError: `damaged` if the snapshot cannot be read.
+        """
         try:
             found = re.search(r'"revision":(\d+)', _run(self.program, ["snapshot", "status", "-w", "json", snapshot], again))
         except CtlError as error:
@@ -47,8 +51,11 @@ class Etcdutl(msgspec.Struct, frozen=True):
         return int(found[1]) if found is not None else 0
 
     def build(self, snapshot: Path, options: Sequence[str], archive: Path, again: Poll) -> None:
-        """Write the directory `member` of one member as a tar file. Raises: CtlError: command_failed;
-        OSError.
+        """Write the directory `member` of one member as a tar file.
+
+        Raises:
+            CtlError: `command_failed` if etcdutl fails.
+            OSError: The file system reports an error.
         """
         data = archive.with_suffix("")
         shutil.rmtree(data, ignore_errors=True)
@@ -59,9 +66,10 @@ class Etcdutl(msgspec.Struct, frozen=True):
 
 
 def find_etcdutl(named: Path | None) -> Etcdutl:
-    """Return the named program, else that on PATH. Before etcd 3.6 etcdctl has the same commands.
+    """Return the named program, or else the program on PATH. Before etcd 3.6, etcdctl has the same commands.
 
-    Raises: CtlError: config, there is none.
+    Raises:
+        CtlError: `config` if no such program is found.
     """
     names = ["etcdutl", "etcdctl"] if named is None else [str(path_of(str(named), "--etcdutl", code="usage").absolute())]
     for program in filter(None, map(shutil.which, names)):
@@ -77,5 +85,5 @@ def find_etcdutl(named: Path | None) -> Etcdutl:
 
 
 def _run(program: str, words: Sequence[str | Path], again: Poll = poll) -> str:
-    """Its output is a log in JSON, which is shown only after a failure."""
+    """Run the program and return its output. The output is a log in JSON, which is shown only after a failure."""
     return run_words([program, *map(str, words)], Path(program).name, _LIMIT_S, again, lambda _line: None)

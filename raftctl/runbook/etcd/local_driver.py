@@ -1,7 +1,7 @@
 """The driver `local` on etcd: members that run on this machine as processes of this user.
 
-The command line of a member is `start` in the context. Without it, that of a running member is read
-from /proc, so that it needs no configuration.
+The command line of a member is `start` in the context. If the context has no `start`, the command line of a
+running member is read from /proc, so that the driver needs no configuration.
 Source: proc(5); etcd's server/etcdmain/config.go for its options.
 """
 
@@ -31,13 +31,16 @@ from raftctl.text import printable
 _STOP_S: Final = 15.0
 _TAIL_LINES: Final = 3
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
-"""Options of a first start; the last one would make a cluster of this member alone."""
+"""The options of a first start. The last of these options would make the member form a cluster of its own."""
 _INSTEAD: Final = "use --driver command or manual"
 
 
 class MemberProcess(msgspec.Struct, frozen=True):
-    """How a member is started. `variables`: those whose names begin with ETCD_. `before`: the
-    command line with which it ran, if `words` is another one.
+    """How a member is started.
+
+    Attributes:
+        variables: The environment variables whose names begin with ETCD_.
+        before: The command line with which the member ran, if `words` is a different command line.
     """
 
     words: list[str]
@@ -61,7 +64,7 @@ class MemberProcess(msgspec.Struct, frozen=True):
 
     @property
     def directories(self) -> list[str]:
-        """That of its data, and that of --wal-dir, if it has one."""
+        """The member's data directory, and the directory of --wal-dir if that option is set."""
         return [str(path) for path in (self.data_dir, self.path("wal-dir")) if path is not None]
 
 
@@ -92,10 +95,12 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
     """Return how the member `name` is started.
 
     Args:
-        start: its command line in the context. It outweighs that of the running process, so that a
-            restart can change options.
-    Raises: CtlError: refused, it runs elsewhere, its command line is unknown, or `start` names
-        another data directory than the running process has.
+        start: The member's command line in the context. It takes precedence over the command line of the
+            running process, so that a restart can change options.
+
+    Raises:
+        CtlError: `refused` if the member runs elsewhere, if its command line is unknown, or if `start` names
+            a different data directory than the running process uses.
     """
     host, port = host_and_port(client_url) or ("", 0)
     if not _is_of_this_machine(host):
@@ -120,7 +125,11 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
 
 
 def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
-    """Return a running member with the command line `start`. Raises: CtlError: refused."""
+    """Return the process of a running member, with `start` as its new command line.
+
+    Raises:
+        CtlError: `refused` if `start` names different directories than the running process uses.
+    """
     process = msgspec.structs.replace(running, words=shlex.split(start), before=running.words)
     for option, old, new in (
         ("data-dir", running.data_dir, process.data_dir),
@@ -133,7 +142,7 @@ def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
 
 
 def _is_of_this_machine(host: str) -> bool:
-    """Only an address of this machine can be bound."""
+    """Return whether a host is this machine. Only an address of this machine can be bound."""
     try:
         found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
@@ -146,8 +155,9 @@ def _is_of_this_machine(host: str) -> bool:
 
 
 def _pid_at(port: int) -> int | None:
-    """Return the process of ours that listens at a port; none in a container, whose paths
-    differ.
+    """Return the pid of our own process that listens at a port.
+
+    A process in a container is ignored, because its paths differ from ours.
     """
     sockets = listening_sockets(port)
     pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()] if sockets else []
@@ -162,7 +172,11 @@ def _shares_our_namespaces(process: Path) -> bool:
 
 
 def _read(pid: int) -> MemberProcess:
-    """Raises: CtlError: unreachable, it has just ended."""
+    """Return how a running process was started, as /proc shows it.
+
+    Raises:
+        CtlError: `unreachable` if the process has just exited.
+    """
     place = Path(f"/proc/{pid}")
     try:
         words = (place / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
@@ -187,7 +201,11 @@ class LocalMember:
         self._started: subprocess.Popen[bytes] | None = None
 
     def stop(self) -> None:
-        """Stop it with SIGTERM, then with SIGKILL. Raises: CtlError: not_observed."""
+        """Stop the process with SIGTERM, then with SIGKILL.
+
+        Raises:
+            CtlError: `not_observed` if the process does not exit.
+        """
         pid = _pid_at(self._port)
         if pid is None:
             return
@@ -206,8 +224,10 @@ class LocalMember:
         raise CtlError("not_observed", f"process {pid} cannot be stopped")
 
     def wipe(self) -> str:
-        """Rename the data of a stopped member; return what was done. Raises: CtlError:
-        command_failed.
+        """Rename the data of a stopped member, and return what was done.
+
+        Raises:
+            CtlError: `command_failed` if a directory cannot be renamed.
         """
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         data, log = self._process.data_dir / "member", self._process.path("wal-dir")
@@ -218,17 +238,17 @@ class LocalMember:
             try:
                 source.rename(target)
             except FileNotFoundError:
-                continue  # lost, or renamed by an interrupted run
+                continue  # the directory is lost, or an interrupted run has renamed it
             except OSError as error:
                 raise CtlError("command_failed", f"{source} cannot be renamed: {error.strerror}") from error
             done.append(f"{source} is now {target}")
         return "; ".join(done) or f"there is no data in {data}"
 
     def start(self, initial_cluster: str, *, as_before: bool = False) -> str:
-        """Start it, and return its command line. It keeps running when raftctl ends.
+        """Start the member, and return its command line. The process keeps running when raftctl exits.
 
         Args:
-            as_before: Whether it gets the command line with which it ran.
+            as_before: Whether the member gets the command line with which it ran before.
         """
         words = (as_before and self._process.before) or self._process.words
         process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
@@ -250,7 +270,11 @@ class LocalMember:
         return shlex.join(process.words)
 
     def check_runs(self) -> None:
-        """Raises: CtlError: command_failed, the process that was started has ended."""
+        """Check that the started process is still running.
+
+        Raises:
+            CtlError: `command_failed` if the process has exited.
+        """
         if self._started is not None and self._started.poll() is not None:
             lines = self._log.read_text("utf-8", "replace").strip().splitlines()[-_TAIL_LINES:]
             message = " | ".join(map(printable, lines))

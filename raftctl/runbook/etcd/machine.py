@@ -1,4 +1,4 @@
-"""A member of etcd as its driver sees it: where it runs, the command of each verb, and the check of both."""
+"""A member of etcd as its driver sees it: where the member runs, the command of each verb, and whether the commands work."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ _ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "ret
 
 
 class DrivenState(Protocol):
-    """What a run that uses drivers remembers for them.
+    """What a run must remember for the drivers of its members.
 
     Attributes:
         initial_cluster: The members, as the value of --initial-cluster.
         committed: An index that the cluster had committed before the run; 0 if none is known.
         processes: The command line of each member of the driver `local`.
         pods: The pod of each member of the driver `kubeadm`.
-        strangers: The members that were stopped because they answered as another one.
+        strangers: The members that were stopped because they answered with the wrong identity.
     """
 
     cluster: str
@@ -48,7 +48,7 @@ class DrivenState(Protocol):
 
 
 class EtcdState(State, kw_only=True):
-    """A state that is a `DrivenState`."""
+    """The state of an etcd runbook, which includes the fields of `DrivenState`."""
 
     initial_cluster: str = ""
     committed: int = 0
@@ -76,7 +76,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     @property
     def is_typed(self) -> bool:
-        """Whether a person types the commands that raftctl prints for it."""
+        """Whether a person types the commands that raftctl prints for this member."""
         return self.pod is not None and self.pod.data_dir is None
 
     @property
@@ -86,7 +86,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     @property
     def how_driven(self) -> str:
-        """For a plan: who acts on the member, and where."""
+        """A phrase for the plan that says who acts on the member, and where."""
         if (known := self.process or self.pod) is not None and known.data_dir is not None:
             return f"in {known.data_dir}"
         return {"command": "with the commands of the context", "kubeadm": "with commands that you run"}.get(
@@ -94,17 +94,20 @@ class Machine(msgspec.Struct, frozen=True):
         )
 
     def listens(self) -> bool:
-        """Return whether anything runs at its addresses. Without a quorum, a member may answer no request."""
+        """Return whether anything listens at the member's addresses. Without a quorum, a running member may
+        answer no request.
+        """
         return any(accepts_connections(url, CONNECT_S) for url in (self.place.peer_url, self.place.client_url))
 
     def words(
         self, session: Session, verb: str, values: Mapping[str, str], report: MachineReport | None = None
     ) -> list[str]:
-        """Return the command of a verb. `local` and `manual` have one only for `check`, `load` and `restore`.
+        """Return the command of a verb. The drivers `local` and `manual` have commands only for `check`,
+        `load` and `restore`.
 
         Args:
             values: The placeholders that the run knows.
-            report: The latest one of the machine, if any.
+            report: The latest report of the machine, if any.
         """
         argument = "--quiet" if verb == "stop" else values.get(_ARGUMENTS.get(verb, ""), "")
         if self.pod is not None:
@@ -122,22 +125,23 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
-    """Record what a driver must know of a member before it is stopped, and return the member.
+    """Record what a driver must know about a member before the member is stopped, and return the member.
 
     Raises:
-        CtlError: refused, its command line or its directories are not known.
+        CtlError: `refused` if the member's command line or directories are not known.
     """
     if driver == "kubeadm":
         state.pods[node] = static_pod(manifest_of(session), place.name, place.peer_url, place.client_url)
     elif driver == "local":
         entry = session.settings.node(node)
-        start = None if entry.driver == "command" else entry.start  # that one is a command of the other driver
+        # With the driver `command`, `start` is not etcd's own command line.
+        start = None if entry.driver == "command" else entry.start
         state.processes[node] = process_of(place.name, place.client_url, start)
     return Machine.of(state, node, driver, place)
 
 
 def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) -> Finding:
-    """Return the rule that the drivers can do their work. It runs `check` on each machine that has one."""
+    """Return the rule that the drivers can do their work. The command `check` runs on each machine that has this command."""
 
     def check(machine: Machine) -> None:
         words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
@@ -165,7 +169,7 @@ def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
     """Check `drivers_work` again, as any time may have passed since the plan.
 
     Raises:
-        CtlError: refused.
+        CtlError: `refused` if a driver cannot do its work.
     """
     findings = [] if DRIVERS_WORK in run.overrides else [drivers_work(run.session, machines, needs)]
     if error := refusal(findings, "stop the member"):

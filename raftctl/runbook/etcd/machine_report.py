@@ -1,7 +1,7 @@
-"""What the commands `check` and `stop` of a driver report of a member's machine, and what follows from it.
+"""Parses and judges what a driver's commands `check` and `stop` report about a member's machine.
 
-A report is the lines of the output that have the form `raftctl: NAME=VALUE`. Each of them is optional, so
-a command that only succeeds or fails is a valid `check`.
+A report is the lines of the output that have the form `raftctl: NAME=VALUE`. Each line is optional, so a
+command that only succeeds or fails is a valid `check`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Needs(msgspec.Struct, frozen=True):
 
     Attributes:
         wipes: The member loses its data, and joins again.
-        load_bytes: The space that restored data takes on its disk; None if none is loaded.
+        load_bytes: The space that the restored data takes on the member's disk; None if no data is loaded.
     """
 
     wipes: bool = False
@@ -64,7 +64,7 @@ class MachineReport:
             finds_directories: Whether the script uses the directories that it has looked up itself.
 
         Raises:
-            CtlError: refused, it cannot.
+            CtlError: `refused` if the machine cannot do what the run needs.
         """
         free = self._values.get("free-kib", "")
         if needs.load_bytes is not None and (why := self._values.get("cannot-load")):

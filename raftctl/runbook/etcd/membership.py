@@ -26,17 +26,17 @@ from raftctl.session import Session
 from raftctl.text import counted
 
 _SETTLED_S: Final = 30.0
-"""etcd refuses a new member for 5 s after another one has returned."""
+"""etcd refuses a new member for 5 s after another member has returned."""
 _PASSING: Final = frozenset({"refused", "node_not_found"})
-"""etcd is not ready for a change of members, or has just carried it out."""
+"""The errors with which etcd says that it is not ready for a change of members, or has just carried out the change."""
 
 
 class ExchangeState(EtcdState, kw_only=True):
     """The state of a run that removes the member `old_id`, and adds `name` as the member `new_id`.
 
     Attributes:
-        peer_urls: All of the new member's, if it has more than `peer_url`.
-        hash: That of the data of all members, at the end.
+        peer_urls: All peer URLs of the new member, if there are more than `peer_url`.
+        hash: The hash of the data of all members at the end of the run.
     """
 
     old_id: str = ""
@@ -54,17 +54,17 @@ class ExchangeState(EtcdState, kw_only=True):
         return f"{member.id:x}" == self.new_id
 
     def has_url(self, member: Member) -> bool:
-        """Return whether a member has a peer URL of the new one."""
+        """Return whether `member` has one of the new member's peer URLs."""
         return not {self.peer_url, *self.peer_urls}.isdisjoint(member.peer_urls)
 
 
 def rules_before_removal(
     session: Session, observed: Observation, node: int, lock_holder: LockHolder | None
 ) -> list[Finding]:
-    """Return the rules of the plan, with the hashes of the others.
+    """Return the rules of the plan, including the comparison of the other members' hashes.
 
     Raises:
-        CtlError: there is no such member, or this user may not ask for hashes.
+        CtlError: There is no such member, or this user may not ask for hashes.
     """
     check_member(observed, node)
     others = [status.node_id for status in observed.of_members if status.node_id != node]
@@ -74,7 +74,7 @@ def rules_before_removal(
 
 
 def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
-    """Return the number of a member in the last poll, 0 if there is none."""
+    """Return the number of the member that `is_meant` selects in the last poll, or 0 if there is no such member."""
     return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), 0)
 
 
@@ -92,12 +92,13 @@ def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | Non
 
 
 def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
-    """Return when there is a leader, and no such member."""
+    """Remove the member that `is_meant` selects. Return when there is a leader and the member is gone."""
 
     def act(_observed: Observation) -> None:
         run.guard()
         if node := number_of(run, is_meant):
-            run.client.remove_member(node, expect=None, wait_s=0.0)  # the request names its id
+            # The request names the member's id, so it needs no condition.
+            run.client.remove_member(node, expect=None, wait_s=0.0)
 
     def is_gone(observed: Observation) -> bool:
         return observed.leader is not None and not number_of(run, is_meant)
@@ -111,9 +112,10 @@ def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
 
 
 def remove_old(run: Run, state: ExchangeState) -> str:
-    """Remove the old member with its alarms, which etcd would keep, and so refuse writes.
+    """Remove the old member and clear its alarms. etcd would otherwise keep the alarms, and refuse writes.
 
-    An alarm of different data may name any member or none, and ends when the one that differed is gone.
+    The alarm `corrupt` may name any member or no member. It is cleared too, as the member with the different
+    data is gone.
     """
     remove(run, state.is_old, state.old_id)
     clear_alarms(run, lambda member, name: member == int(state.old_id, 16) or name == "corrupt")
@@ -121,7 +123,7 @@ def remove_old(run: Run, state: ExchangeState) -> str:
 
 
 def add_new(run: Run, state: ExchangeState) -> str:
-    """Add the peer URLs. They can be added only once, so a repetition adds nothing."""
+    """Add the new member's peer URLs. A URL can be added only once, so repeating the step adds nothing."""
     client = run.session.etcd
     reach(
         run,
@@ -163,10 +165,11 @@ def catch_up(run: Run, state: ExchangeState, timeout_s: float) -> tuple[int, int
 
 
 def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
-    """Compare the data of all members, and return its hash and a summary.
+    """Compare the data of all members, and return the hash of the data and a summary.
 
     Raises:
-        CtlError: digest_mismatch; needs_attention, there were too few hashes, or none of a member in `needed`.
+        CtlError: `digest_mismatch` if the data differs; `needs_attention` if there were too few hashes, or if
+            a member in `needed` sent no hash.
     """
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)

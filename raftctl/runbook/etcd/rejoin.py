@@ -1,10 +1,9 @@
 """rejoin-node on etcd: remove a member that is dead, wiped or corrupt, and add it again with an
 empty directory.
 
-A member that lost its data must never return under its old id: it has forgotten its votes and what
-it acknowledged, and etcd lets it in, so acknowledged writes can be lost. So the old id is removed
-before the directory is emptied: whatever restarts the process in between cannot bring the old id
-back.
+A member that lost its data must never return under its old id: it has forgotten its votes and what it
+acknowledged, but etcd would admit it, so acknowledged writes could be lost. Therefore the old id is removed
+before the directory is emptied. A restart of the process in between then cannot bring the old id back.
 Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); dissertation 4.
 """
 
@@ -41,13 +40,13 @@ from raftctl.session import Session
 from raftctl.text import human_bytes, printable
 
 _NEW_ID_S: Final = 1.2
-"""The id of a member is made of its URL and the time in seconds."""
+"""etcd derives the id of a member from the member's URL and the time in seconds, so a new id needs a later second."""
 _COPY_S: Final = 3600.0
 _NEEDS: Final = Needs(wipes=True)
 
 
 class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`backup`: file for the snapshot; None: beside the journal."""
+    """The parameters of a rebuild. `backup` is the file for the snapshot. With None, the file is put next to the journal."""
 
     node: int
     driver: str
@@ -61,7 +60,8 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
     Attributes:
         members_before: The value of --initial-cluster with the old member.
         ran: Whether the member ran before the stop; None if that is not known.
-        retired: The name that a typed wipe gives the old data. A second wipe with that name does nothing.
+        retired: The name that the old data gets when a person types the wipe. A second wipe with that name
+            does nothing.
         start_failed: Whether a start has shown that the wipe is in doubt.
     """
 
@@ -93,10 +93,12 @@ class EtcdRejoin(Runbook):
         self._known_driver: MemberDriver | None = None
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
-        """Go on once the old id may be removed. Before that, a stopped member is rebuilt like any other.
+        """Continue an earlier run only if that run has begun to remove the old id.
+
+        Before that step, the run starts anew, and rebuilds the stopped member like any other member.
 
         Raises:
-            CtlError: refused, this context has given the member's number to another one.
+            CtlError: `refused` if this context has given the member's number to a different member.
         """
         if "remove" not in progress.begun:
             return None
@@ -180,7 +182,7 @@ class EtcdRejoin(Runbook):
         return [self._is_same(run)]
 
     def _is_same(self, run: Run) -> Finding:
-        """Return the rule that no other run has rebuilt the member, and so given it data that must stay."""
+        """Return the rule that no other run has rebuilt the member. Data from such a rebuild must be kept."""
         state, members = self.state, run.session.etcd.listed_members().values()
         rule, wanted = "not-rebuilt", "no other run has started the member under a new id"
         if not members:
@@ -214,7 +216,10 @@ class EtcdRejoin(Runbook):
         return f"node {self.node} is stopped"
 
     def _start_again(self, run: Run) -> None:
-        """Start the member if it ran. One that did not may have lost its data, and must not return under its id."""
+        """Start the member if it ran before the run.
+
+        A member that was not running may have lost its data, and must not return under its old id.
+        """
         if not self.state.ran or self.node in self.state.strangers:
             run.note(f"node {self.node} stays stopped, because this run has not seen it running with its data")
             return
@@ -225,7 +230,8 @@ class EtcdRejoin(Runbook):
 
     def _wipe(self, run: Run) -> str:
         driver = self._driver(run)
-        if not driver.machine.is_typed:  # raftctl cannot observe a typed wipe, so it is printed with the start
+        # raftctl cannot observe a wipe that a person types, so the wipe is printed together with the start.
+        if not driver.machine.is_typed:
             if not driver.has_stopped:
                 driver.stop()
             what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
@@ -238,7 +244,7 @@ class EtcdRejoin(Runbook):
     def _start(self, run: Run) -> str:
         driver, state = self._driver(run), self.state
         try:
-            if not driver.answers(state.new_id):  # a resumed run may have started it
+            if not driver.answers(state.new_id):  # a resumed run may have started the member already
                 self._make_ready(run)
                 driver.join(state.new_id)
         except CtlError as error:
@@ -249,11 +255,18 @@ class EtcdRejoin(Runbook):
         return f"node {self.node} answers under its new id {state.new_id}"
 
     def _make_ready(self, run: Run) -> None:
-        """Stop and empty the member where that is in doubt. What it holds under its new id must stay."""
+        """Stop and wipe the member again if the earlier stop or wipe is in doubt.
+
+        Data that the member has received under its new id must be kept.
+        """
         driver, state = self._driver(run), self.state
 
         def has_nothing() -> bool:
-            """A member publishes its name when it first reaches a quorum. Without a leader, it may have voted."""
+            """Return whether the new member has no data yet that must be kept.
+
+            A member publishes its name when it first reaches a quorum. Without a leader, a nameless member
+            may have voted.
+            """
             has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
             is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
             return is_nameless and (has_leader or (driver.machine.is_typed and not state.start_failed))
@@ -301,7 +314,7 @@ class EtcdRejoin(Runbook):
 
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Keep the lock while a snapshot is copied."""
+    """Yield the pieces of a snapshot, and renew the lock while they are copied."""
     again = run.poll(_COPY_S, every_s=0.0)
     for piece in pieces:
         again()

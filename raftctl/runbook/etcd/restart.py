@@ -1,9 +1,7 @@
-"""rolling-restart on etcd: restarts the processes of the members one after the other, the leader
-last and after handing over.
+"""rolling-restart on etcd: restarts the members' processes one at a time. The leader hands over, and is restarted last.
 
-Before each member all others must answer and follow, so that a quorum remains while it is away. The
-run stops with the first member that does not return. Source: etcd's upgrade guides (one member at a
-time).
+Before a member is stopped, all other members must answer and follow, so that a quorum remains. The run stops
+at the first member that does not return. Source: etcd's upgrade guides (one member at a time).
 """
 
 from __future__ import annotations
@@ -42,10 +40,11 @@ _POLL_EVERY_S: Final = 0.2
 
 
 class EtcdRestartState(RestartState, kw_only=True):
-    """What a restart of etcd remembers; it is also a `DrivenState`.
+    """What a restart of etcd remembers, including the fields of `DrivenState`.
 
     Attributes:
-        stopping: The members whose stop has begun; `stopped`: those whose stop was seen.
+        stopping: The members whose stop has begun.
+        stopped: The members whose stop was observed.
     """
 
     members: dict[int, Place] = msgspec.field(default={})
@@ -106,7 +105,11 @@ class EtcdRestart(RollingRestart):
         )
 
     def _try_tools(self, run: Run, *, node: int) -> None:
-        """A machine that has failed since must not keep a resumed run from starting the stopped member."""
+        """Check the driver of a member, unless the run has a member stopped.
+
+        Another machine that has failed meanwhile must not keep a resumed run from starting the stopped
+        member.
+        """
         if all(f"restart-{other}" in run.progress.done for other in self.state.stopping):
             try_drivers(run, [self._member(run, node).machine], Needs())
 
@@ -137,7 +140,11 @@ class EtcdRestart(RollingRestart):
             driver.start_as_before(state.initial_cluster)
 
     def _wait_until_all_follow(self, run: Run) -> None:
-        """Raises: CtlError: not_observed, with what is missing."""
+        """Wait until there is a leader, and every member answers and has caught up.
+
+        Raises:
+            CtlError: `not_observed` if that does not happen in time. The message says what is missing.
+        """
         again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         while lacking := _lacking(run.client.observe()):
             if not again():
@@ -173,7 +180,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
 
 
 def _lacking(observed: Observation) -> list[str]:
-    """Return what is missing until a member may be away."""
+    """Return the problems that must end before a member may be stopped."""
     if observed.leader is None:
         return ["there is no leader"]
     members = [*observed.membership.voters, *observed.membership.learners]

@@ -1,7 +1,7 @@
 """The driver `kubeadm`: members of etcd that the kubelet runs as static pods.
 
-The script `kubeadm.sh` moves the files, and raftctl reads and edits the manifest. raftctl runs the script
-for the member of this machine, and prints its commands for the others.
+The script `kubeadm.sh` moves the files, and raftctl reads and edits the manifest. raftctl runs the script for
+the member of this machine, and prints the script's commands for the other members.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DATA_SCRIPT: Final = KUBEADM_SCRIPT.with_name("etcd-data.sh")
 
 
 class StaticPod(msgspec.Struct, frozen=True):
-    """The pod of one member. `data_dir` is None if the member runs on another machine, `host`."""
+    """The pod of one member. `data_dir` is None if the member runs on another machine, which `host` names."""
 
     manifest: str
     host: str
@@ -33,7 +33,7 @@ class StaticPod(msgspec.Struct, frozen=True):
     wal_dir: str | None = None
 
     def words(self, verb: str, argument: str = "", reported: Manifest | None = None) -> list[str]:
-        """Return the command for its own machine. `reported` is the manifest that another machine has sent."""
+        """Return the command to run on the member's machine. `reported` is the manifest that a remote machine has sent."""
         manifest, (data, wal) = Path(self.manifest), directories_of(reported) if reported else (self.data_dir, self.wal_dir)
         given = {} if manifest == MANIFEST else {"MANIFEST": str(manifest), "ASIDE": str(_aside(manifest))}
         variables = [f"{name}={value}" for name, value in (given | {"DATA_DIR": data, "WAL_DIR": wal}).items() if value]
@@ -42,38 +42,40 @@ class StaticPod(msgspec.Struct, frozen=True):
 
     @property
     def copy_command(self) -> str:
-        """What a person types on this machine to copy the scripts to that of the member."""
+        """The command that a person types on this machine to copy the scripts to the member's machine."""
         home = f"root@[{self.host}]:" if ":" in self.host else f"root@{self.host}:"
         return shlex.join(["scp", str(KUBEADM_SCRIPT), str(DATA_SCRIPT), home])
 
     def over_ssh(self, words: list[str]) -> str:
-        """Return what a person types on this machine to run a command on that of the member."""
+        """Return what a person types on this machine to run a command on the member's machine."""
         return shlex.join(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
 
 
 def manifest_of(session: Session) -> Path:
-    """Return the manifest that the context names, else kubeadm's."""
+    """Return the manifest that the context names, or else kubeadm's default manifest."""
     named = session.settings.context.manifest if session.settings.context else None
     return path_of(named, "manifest", config_path().parent, code="config") if named else MANIFEST
 
 
 def own_manifest(path: Path) -> Manifest | None:
-    """Return the manifest of this machine's member, also while it is stopped; None if there is none."""
+    """Return the manifest of this machine's member, even while the member is stopped. Return None if there is
+    no manifest.
+    """
     return next((read_manifest(one) for one in (path, _aside(path)) if os.path.exists(one)), None)  # noqa: PTH110 (raises nothing)
 
 
 def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = "") -> bool:
-    """Return whether a manifest has the name of a member, and one of its URLs."""
+    """Return whether a manifest has the member's name and one of the member's URLs."""
     options = manifest.options
     peers, clients = options.get("initial-advertise-peer-urls", peer_url), options.get("advertise-client-urls", "-")
     return options.get("name") == name and (peer_url in peers.split(",") or client_url in clients.split(","))
 
 
 def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> StaticPod:
-    """Return the pod of a member. It is on this machine if the manifest at `path` is the member's.
+    """Return the pod of a member. The pod is on this machine if the manifest at `path` belongs to the member.
 
     Raises:
-        CtlError: usage, the manifest cannot be read; refused, as for `directories_of`.
+        CtlError: `usage` if the manifest cannot be read; `refused` as for `directories_of`.
     """
     manifest, host = own_manifest(path), (host_and_port(peer_url) or (name, 0))[0]
     if manifest is None or not is_pod_of(manifest, name, peer_url, client_url):
@@ -82,13 +84,14 @@ def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> St
 
 
 def directories_of(manifest: Manifest, data: str | None = None, wal: str | None = None) -> tuple[str, str | None]:
-    """Return the directories on its machine that a pod has for its data, and for its log if that is apart.
+    """Return the host's directories for a pod's data and, if the log is kept separately, for the pod's log.
 
     Args:
-        data: The directory that the operator has named, if any; likewise `wal`.
+        data: The data directory that the operator has named, if any.
+        wal: The log directory that the operator has named, if any.
 
     Raises:
-        CtlError: refused, the manifest mounts no hostPath for one of them.
+        CtlError: `refused` if the manifest mounts no hostPath for one of the directories.
     """
     data, wal = data or manifest.on_host("data-dir"), wal or manifest.on_host("wal-dir")
     if data is None or (wal is None and manifest.options.get("wal-dir")):
@@ -99,5 +102,5 @@ def directories_of(manifest: Manifest, data: str | None = None, wal: str | None 
 
 
 def _aside(manifest: Path) -> Path:
-    """Return where the manifest of a stopped member is. The kubelet runs every file in its own directory."""
+    """Return where the manifest of a stopped member is kept. The kubelet runs every file in the directory of manifests."""
     return manifest.parent.parent / f"{manifest.name}.stopped"

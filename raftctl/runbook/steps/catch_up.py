@@ -21,18 +21,14 @@ from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up
 
 STALL_S: Final = 30.0
-"""Without progress for this time the node is stuck: far longer than an election or a slow disk
-write.
-"""
+"""A node without progress for this time is stuck. The time is far longer than an election or a slow disk write."""
 LAG_SMALL: Final = 500
-"""Entries that a node may lag behind and still count as caught up: under load some are always in
-flight.
-"""
+"""The number of entries that a node may lag and still count as caught up. Under load, some entries are always in flight."""
 _POLL_EVERY_S: Final = 0.05
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """The result of a catch-up. `rearmed`: how often the permission was granted again."""
+    """The result of a catch-up. `rearmed` counts how often the permission was granted again."""
 
     seconds: float
     matching: int
@@ -52,7 +48,7 @@ class Watch:
         self.rearmed = 0
 
     def note(self, observed: Observation, node: int, *more: int) -> None:
-        """Take note of a poll. `more`: other numbers whose change is progress."""
+        """Record the progress in a poll. `more` has further numbers whose change counts as progress."""
         if (replication := observed.replication(node)) is not None:
             self.snapshot_bytes = max(self.snapshot_bytes, replication.snapshot_size_bytes)
         progress = (*observed.progress(node), *more)
@@ -73,11 +69,11 @@ class Watch:
 def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeout_s: float) -> CatchUp:
     """Return when the node has recovered, and holds `until` and the entries after it.
 
-    A new leader fences the node, because the permission belonged to its predecessor; it is granted
-    again. The acknowledgements of the old data are protected by the barrier, under every leader.
+    A new leader fences the node, because the permission belonged to the previous leader. The permission is
+    then granted again. The acknowledgements of the old data are protected by the barrier, under every leader.
 
     Raises:
-        CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
+        CtlError: `needs_attention` if the node failed, is stuck, or did not finish in time.
     """
     watch = Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
@@ -135,7 +131,7 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
 
 
 def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> None:
-    """Only while the node is recovering: if it loses data again later, that is another case."""
+    """Grant the permission again, but only while the node is recovering. A later loss of data must not be excused."""
     status = observed.status(target)
     if status is None or status.recovering is None:
         return
@@ -145,7 +141,7 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> 
 
 
 def progress_text(observed: Observation, target: int) -> str:
-    """Return the progress according to the leader, and why the node itself does not report it."""
+    """Return the progress according to the leader, and why the node itself reports no progress."""
     status, replication = observed.status(target), observed.replication(target)
     text = replication.condition if replication is not None else "no leader reports on it"
     if status is None:

@@ -1,9 +1,8 @@
-"""Proves that the data of a node is complete, by comparing its digest with that of the leader at
-one log entry.
+"""Proves that a node's data is complete, by comparing the node's digest with the leader's digest at one log entry.
 
-If the node has installed the leader's database, both have its digest already: the node read every
-row before it installed the file, and the leader read its own meanwhile. Otherwise a new entry marks
-the state to compare.
+If the node has installed the leader's database, both nodes already have the digest: the node read every row
+before it installed the file, and the leader read its own database meanwhile. Otherwise a new entry marks the
+state to compare.
 Source: docs/rejoin.md.
 """
 
@@ -24,13 +23,15 @@ from raftctl.runbook.steps.goal import LEADER_CHANGED
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 
 DIGEST_WAIT_S: Final = 45.0
-"""How long to wait for a digest before asking again. Shorter than the lock lasts."""
+"""How long to wait for a digest before asking again. The time is shorter than the lifetime of the lock."""
 PROOF_S: Final = 1800.0
-"""Time limit per mark. A node computes the digest of a mark once, while writes go on: 8 s for a
-million keys, minutes for ten million.
+"""The time limit for the digests at one marker entry.
+
+A node computes each digest once, while writes continue. That takes 8 s for a million keys, and minutes for
+ten million.
 """
 MARKS_MAX: Final = 5
-"""A node that installs a snapshot may skip a mark; that happens at most once or twice in a row."""
+"""The most marker entries to try. A node that installs a snapshot may skip a marker, but at most once or twice in a row."""
 
 
 class Proof(msgspec.Struct, frozen=True):
@@ -49,11 +50,10 @@ class Proof(msgspec.Struct, frozen=True):
 
 
 def prove_equal(run: Run, target: int) -> Proof:
-    """Compare the state machine of the target with that of the leader, or of another voter if
-    the target leads.
+    """Compare the target's state machine with the leader's, or with another voter's if the target leads.
 
     Raises:
-        CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
+        CtlError: `digest_mismatch` if the data differs; `needs_attention` if no digest could be obtained.
     """
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     for attempt in range(MARKS_MAX + 1):
@@ -69,7 +69,7 @@ def prove_equal(run: Run, target: int) -> Proof:
 
 
 def _compare_installed(run: Run, target: int) -> Proof | None:
-    """Return the proof at the entry of an installed database, None if there is none."""
+    """Return the proof at the last entry of a database that the target has installed, or None if there is no such proof."""
     observed = run.client.observe()
     status, leader = observed.status(target), observed.leader
     if status is None or status.snapshot is None or status.snapshot != status.purged:
@@ -86,7 +86,7 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
 
 
 def _compare(run: Run, target: int) -> Proof | None:
-    """Return the proof, None if another mark is needed."""
+    """Return the proof, or None if another marker entry is needed."""
     begun = time.monotonic()
     try:
         mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
@@ -105,7 +105,7 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     """Return the proof of two digests at one entry.
 
     Raises:
-        CtlError: `digest_mismatch`.
+        CtlError: `digest_mismatch` if the digests differ.
     """
     ours, theirs = found[other], found[target]
     if ours.digest != theirs.digest and not ours.is_comparable(theirs):
@@ -130,10 +130,10 @@ def _furthest_voter(observed: Observation, target: int) -> int:
 
 
 def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
-    """Return the digest of each node at a mark, computed in parallel.
+    """Return the digest of each node at a marker entry. The nodes compute their digests in parallel.
 
     Raises:
-        CtlError: A node has none, or not in time.
+        CtlError: A node has no digest at that entry, or does not return the digest in time.
     """
     found: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)

@@ -1,8 +1,8 @@
-"""Steps as goals: look, act only if the goal is not reached, and look again.
+"""Steps as goals: check the state, act only if the goal is not reached, and check again.
 
-Any node may lead at any moment, and any reply may get lost. So a step does not trust a reply, or
-what an earlier process did: it ends when a poll shows its goal. `act` may therefore be called any
-number of times, and sends its request on the condition that the poll still holds (`expect`).
+Any node may lead at any moment, and any reply may get lost. So a step does not trust a reply, or what an
+earlier process did. The step ends when a poll shows its goal. `act` may therefore be called any number of
+times, and sends its request on the condition that the poll still holds (`expect`).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from raftctl.runbook.framework import Run
 
 T = TypeVar("T")
 LEADER_WAIT_S: Final = 60.0
-"""For a cluster that loses its leader during a step: a hundred elections, or the restart of a
-process.
+"""How long a step waits if the cluster loses its leader. The time covers a hundred elections, or the restart
+of a process.
 """
 LEADER_CHANGED: Final = frozenset(
     {"not_leader", "no_leader", "no_quorum", "leadership_lost", "precondition_failed", "transfer_in_progress"}
@@ -43,7 +43,7 @@ def reach(
     within_s: float | None = None,
     passing: Container[str] = (),
 ) -> Observation:
-    """Return the first poll that shows the goal, acting on each one that does not.
+    """Return the first poll that shows the goal. Call `act` after each poll that does not show the goal.
 
     Args:
         otherwise: The error message if the goal is not reached in time.
@@ -52,7 +52,8 @@ def reach(
         passing: Further error codes after which `act` is repeated.
 
     Raises:
-        CtlError: `not_observed`; an error of `act` that repeating does not help with, or its last one.
+        CtlError: `not_observed` if the goal is not reached in time. An error of `act` is raised if a retry
+            cannot help, or if it was the last error before the time ran out.
     """
 
     def attempt() -> Observation:
@@ -74,8 +75,9 @@ class _NotYetError(CtlError):
 def retry_on_leader_change(
     run: Run, attempt: Callable[[], T], *, within_s: float | None = None, passing: Container[str] = ()
 ) -> T:
-    """Return the result of `attempt`, repeated while it fails because leadership changes or a reply
-    is lost. For a goal that only the reply shows, such as a barrier. The options are those of `reach`.
+    """Return the result of `attempt`. Repeat the attempt while it fails because leadership changes or a reply is lost.
+
+    Use this function for a goal that only the reply shows, such as a barrier. The options are as for `reach`.
 
     Raises:
         CtlError: The error of the last attempt.
@@ -106,7 +108,7 @@ def leader_of(observed: Observation) -> NodeStatus:
     """Return the leader.
 
     Raises:
-        CtlError: There is none.
+        CtlError: No node leads.
     """
     if observed.leader is None:
         raise CtlError("no_leader", "there is no leader at the moment")

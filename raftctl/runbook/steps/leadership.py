@@ -1,5 +1,5 @@
-"""Requests of runbooks to the leader: transfer, new learner, barrier, permission to rejoin. If the
-leader changes, they are sent to the new one.
+"""Requests of runbooks to the leader: transfer, new learner, barrier, permission to rejoin. If the leader
+changes, the requests are sent to the new leader.
 Source: docs/rejoin.md.
 """
 
@@ -17,7 +17,7 @@ from raftctl.runbook.framework import Run, Step
 from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
 
 ARM_TTL_S: Final = 600.0
-"""The permission ends by itself if this program is killed."""
+"""The lifetime of the permission to rejoin, so that the permission expires if raftctl is killed."""
 BARRIER_WAIT_S: Final = 10.0
 _POLL_EVERY_S: Final = 0.05
 """Writes in progress end within milliseconds."""
@@ -27,7 +27,7 @@ def leader_without(observed: Observation, target: int) -> NodeStatus:
     """Return the leader.
 
     Raises:
-        CtlError: There is none, or it is the target.
+        CtlError: No node leads, or the target is the leader.
     """
     leader = leader_of(observed)
     if leader.node_id == target:
@@ -38,21 +38,20 @@ def leader_without(observed: Observation, target: int) -> NodeStatus:
 
 
 class HandOver(NamedTuple):
-    """The result of `hand_over`. `to`: the new leader; None if the target did not lead."""
+    """The result of `hand_over`. `to` is the new leader, or None if the target did not lead."""
 
     to: int | None
     summary: str
 
 
 def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandOver:
-    """Return when another node than the target leads. Drained voters get leadership only if there
-    is no other.
+    """Return when a node other than the target leads. A drained voter gets leadership only if no other voter can.
 
     When this returns, the target has answered all writes that it accepted, and may be stopped or
     removed.
 
     Args:
-        timeout_s: for the target to apply its log.
+        timeout_s: The time limit for the target to apply its log.
     """
     has_led = False
 
@@ -65,7 +64,7 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
             if node_id in observed.membership.voters and progress.state == Flow.REPLICATE
         ]
         if not heirs and observed.up_without(target):
-            return  # a new leader has yet to hear from them
+            return  # a new leader has not heard from the other voters yet
         if not heirs:
             raise CtlError("target_unreachable", "no other voter can take over leadership")
         has_led, expect = True, Expect(term=leader.term, leader=leader.node_id)
@@ -88,7 +87,7 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
     Entries that the new leader overwrites do not count.
 
     Raises:
-        CtlError: `not_observed`, it has not done so in time.
+        CtlError: `not_observed` if the node has not applied its log in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     status = run.client.status(node)
@@ -116,7 +115,7 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     hold.
 
     Raises:
-        CtlError: Errors of the leader; `quorum_impossible`: too few voters hold it.
+        CtlError: `quorum_impossible` if too few voters hold the entry. Errors of the leader are raised too.
     """
     expect = Expect(term=leader.term, leader=leader.node_id)
     barrier = run.session.engine.barrier([target], digest=False, expect=expect, wait_s=BARRIER_WAIT_S)
@@ -133,7 +132,7 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
 
 
 def allow_revert(run: Run, target: int) -> None:
-    """Grant the permission, through the present leader."""
+    """Grant the target the permission to rejoin with less data, through the present leader."""
 
     def attempt() -> None:
         leader = leader_without(run.client.observe(), target)
@@ -150,7 +149,7 @@ def clean_up(target: int) -> Step:
 
 
 def disarm(run: Run, target: int) -> bool:
-    """Revoke the permission; return whether there was one.
+    """Revoke the permission to rejoin, and return whether the target had a permission.
 
     The permission exists only in the memory of one leader, and ends with that node's leadership.
     """

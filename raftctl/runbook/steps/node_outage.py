@@ -28,7 +28,7 @@ _POLL_EVERY_S: Final = 0.2
 
 
 def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None) -> list[Finding]:
-    """The rules before this node may be away: among others, a quorum without it."""
+    """Return the rules that must hold before this node is taken away, such as a quorum without the node."""
     return [
         target_member(observed, node),
         one_leader(observed),
@@ -46,7 +46,7 @@ def preflight(rules: Rules) -> Step:
 
 
 def target_member(observed: Observation, node: int) -> Finding:
-    """The node is a member, answers, and has the expected incarnation."""
+    """Check that the node is a member, answers, and has the expected incarnation."""
     members = observed.membership.members
     status = observed.status(node)
     if node not in members:
@@ -66,7 +66,7 @@ def target_member(observed: Observation, node: int) -> Finding:
 
 
 def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
-    """Return why the node that a run began with no longer exists; empty if it may still exist."""
+    """Return why the node with which a run began no longer exists, or an empty string if the node may still exist."""
     if is_settled(observed) and observed.role(node) == Role.NONE:
         return f"node {node} is no longer a member"
     status = observed.status(node)
@@ -76,8 +76,9 @@ def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
 
 
 def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
-    """Return what is missing for a healthy cluster: a leader, and every member up and following.
-    `but`: this node may be away.
+    """Return what keeps the cluster from being healthy: it needs a leader, and every member must be up and following.
+
+    The node `but` may be away.
     """
     if observed.leader is None:
         return ["no node leads"]
@@ -105,7 +106,7 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
     """Return the observation once the cluster is healthy.
 
     Raises:
-        CtlError: `not_observed`, it is not in time.
+        CtlError: `not_observed` if the cluster is not healthy in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     while True:

@@ -1,8 +1,8 @@
 """Wipes a node, and rolls a wipe back, safely even after a crash or a lost reply.
 
-The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether it
-happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0
-without having done anything. Meanwhile a service manager or a person may start the node.
+The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether the wipe
+happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0 without
+having done anything. Meanwhile a service manager or a person may start the node.
 
 The simple answer is to wipe again whenever in doubt. But a node that has run since the barrier has
 acknowledged entries that the barrier does not protect, and a second wipe could lose them. The
@@ -13,13 +13,13 @@ is believed about the result.
 
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
    the same reply twice.
-2. The order names the run of the engine that was stopped before the barrier. If the order arrives
-   late, after the engine has run again, it does nothing.
-3. After a lost reply the wipe may have happened. While the engine has not run since, the order is
-   repeated to learn where the old data is. Once it has run, the node is asked for its retired data.
+2. The order names the run of the engine that was stopped before the barrier. If the order arrives late, after
+   the engine has run again, the order does nothing.
+3. After a lost reply the wipe may have happened. While the engine has not run since, the order is repeated to
+   learn where the old data is. Once the engine has run, the node is asked for its retired data.
 4. A wipe can be undone until the log of the node extends beyond the barrier. The node itself
    decides.
-5. No reply and no exit status proves a wipe, and neither does equal data. Only the node does: it
+5. No reply and no exit status proves a wipe, and neither does equal data. Only the node proves a wipe: it
    recovers up to the barrier of the order, or lists retired data that it did not have before.
 Source: docs/rejoin.md.
 """
@@ -69,7 +69,7 @@ class WipeState(State, kw_only=True):
 
 
 def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> str:
-    """Send the order; `prepare` stops the node and creates the order if there is no valid one."""
+    """Send the wipe order. If there is no valid order, `prepare` stops the node and creates the order."""
     if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
         if is_seen(run, state, target):
             run.note(f"node {target} was wiped, and has been started since")
@@ -89,7 +89,7 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
         if error.code == "lock_lost" or not (_has_run_since(run, target, order) and is_seen(run, state, target)):
             raise
     if not driver.names_retired:
-        is_seen(run, state, target)  # a person has wiped and started it, so it can name the place
+        is_seen(run, state, target)  # a person has wiped and started the node, so the node can report where its old data is
     return _summary(state)
 
 
@@ -105,7 +105,8 @@ def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
 def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
     """Return the retired data that is not older than the run.
 
-    Journals of version 0.3 have no `retired_before`, so the name or the reason must tell.
+    Journals of version 0.3 have no `retired_before`, so the data is then recognised by its name or by the
+    reason of the wipe.
     """
     if state.retired_before is not None:
         return [one for one in listing.items if one.name not in state.retired_before]
@@ -131,7 +132,7 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
     status, listing = retry_on_leader_change(run, ask)
     name = PurePosixPath(state.retired_to).name
     is_named = _RETIRED.fullmatch(name) is not None
-    if listing is None:  # a node of version 0.2 has no list, so the output of the wipe must do
+    if listing is None:  # a node of version 0.2 has no list of retired data, so only the output of the wipe is available
         return is_named or recovers(status, state.wipe_order)
     found = [one.name for one in retired_since(state, listing) if one.name == name or not is_named]
     if found and not is_named:
@@ -140,10 +141,10 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
 
 
 def check_seen(run: Run, state: WipeState, target: int) -> None:
-    """Check on the running node that it was wiped.
+    """Ask the running node whether it was wiped.
 
     Raises:
-        CtlError: `not_observed`, it still has its old data. An undo then leaves its data alone.
+        CtlError: `not_observed` if the node still has its old data. An undo then leaves the data alone.
     """
     state.wipe_seen = state.wipe_seen or is_seen(run, state, target)
     if not state.wipe_seen:
@@ -157,8 +158,8 @@ def check_wiped(run: Run, state: WipeState, target: int) -> None:
     """Check that the wipe has happened.
 
     Raises:
-        CtlError: `not_observed`: the node is stopped and not recovering, so it was not wiped. A dead
-            process proves nothing.
+        CtlError: `not_observed` if the node's engine is stopped and the node is not recovering, so it was not
+            wiped. No error is raised for a node that does not answer.
     """
     order = state.wipe_order
     status = status_if_up(run.client, target)
@@ -179,7 +180,7 @@ def recovers(status: NodeStatus, order: WipeOrder) -> bool:
 def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
     """Return why the wipe can no longer be undone, None if no reason is known.
 
-    A reason is remembered, as a node that goes down afterwards cannot show it again.
+    A reason is saved in the state, because the node may go down and then cannot show the reason again.
     """
     order = state.wipe_order
     if order is None or state.restore_asked:
@@ -204,7 +205,7 @@ def take_back(run: Run, state: WipeState, target: int, driver: Driver, *, may_wi
         may_wipe: Whether the rules of a wipe hold, so that the order may be repeated.
 
     Raises:
-        CtlError: `point_of_no_return`.
+        CtlError: `point_of_no_return` if the wipe can no longer be undone.
     """
     order = state.wipe_order
     if order is None:
@@ -218,14 +219,15 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
     """Return whether the stopped node was wiped, and record where its old data is.
 
     Raises:
-        CtlError: `point_of_no_return`, the node was wiped and the place of the old data is unknown.
+        CtlError: `point_of_no_return` if the node was wiped and the place of the old data is unknown.
     """
     assert state.wipe_order is not None
     status = status_if_up(run.client, target)
     is_down = status is None
     may_repeat = may_wipe and driver.undoes_wipes if status is None else recovers(status, state.wipe_order)
     if may_repeat and driver.names_retired and not state.ran_wiped:
-        # A started node might catch up too far for an undo. A repeated order returns the place.
+        # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
+        # old data.
         try:
             state.retired_to = driver.wipe(state.wipe_order)
         except CtlError as error:
@@ -259,8 +261,8 @@ def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order
         if error.outcome_unknown or error.code in {"unreachable", "lock_lost"} or "quorum-stays" in error.rule_ids:
             raise
         driver.start()
-        # Refused: the node has newer entries; or an earlier request succeeded and its reply was
-        # lost. The node decides.
+        # A refusal means that the node has newer entries, or that an earlier request succeeded and its reply was
+        # lost. The node's status tells which.
         if not was_asked or recovers(run.client.status(target), order):
             state.restore_asked = None
             run.save()

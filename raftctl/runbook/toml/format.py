@@ -30,7 +30,7 @@ from raftctl.text import are
 BYTES_MAX: Final = 256 * 1024
 GROUPS: Final = ("all", "voters", "learners", "followers", "leader")
 BUILT_IN: Final = frozenset({"node", "cluster"})
-"""Names that need no parameter."""
+"""The placeholders that are available without a parameter."""
 _STEP_HEADER: Final = re.compile(r"^\s*\[\[\s*steps\s*\]\]", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 
@@ -56,8 +56,10 @@ ACTIONS: Final[Mapping[str, tuple[frozenset[str], frozenset[str]]]] = {
     "manual": (frozenset({"say", "until"}), frozenset({"nodes"})),
 }
 UNTIL: Final = ("healthy", "leader", "up", "down")
-"""`healthy`: every member runs and follows; `leader`: there is one; `up`, `down`: the node of a
-manual step.
+"""The values of `until`.
+
+`healthy` means that every member runs and follows. `leader` means that there is a leader. `up` and `down`
+refer to the node of a manual step.
 """
 
 
@@ -94,7 +96,7 @@ def read_text(path: Path) -> str:
     """Return the text of a runbook.
 
     Raises:
-        CtlError: `not_found_here`; config, it cannot be read.
+        CtlError: `not_found_here` if there is no such file; `config` if the file cannot be read.
     """
     hint = Advice("to list the runbooks", Command("runbook list"))
     try:
@@ -116,7 +118,7 @@ def parse(text: str, where: str) -> RunbookFile:
     """Return the runbook in `text`.
 
     Raises:
-        CtlError: `config`, naming `where`, the step and its line.
+        CtlError: `config` if the runbook is invalid. The message names `where`, the step and its line.
     """
     document = _coerced(parse_toml(text, where))
     try:
@@ -140,9 +142,7 @@ def parse(text: str, where: str) -> RunbookFile:
 
 
 def _coerced(document: dict[str, Any]) -> dict[str, Any]:
-    """Return a document with numbers as text where the value is one: a time in seconds, the default
-    of a parameter.
-    """
+    """Return the document, with numeric time limits and numeric defaults of parameters converted to strings."""
     steps, parameters = document.get("steps"), document.get("parameters")
     entries = [(entry, "time-limit") for entry in steps] if isinstance(steps, list) else []
     entries += [(entry, "default") for entry in parameters.values()] if isinstance(parameters, dict) else []
@@ -153,14 +153,14 @@ def _coerced(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _lines(text: str) -> list[int]:
-    """Return the line of each step header. Inline tables have none; then line 1 is used for all."""
+    """Return the line of each step header. Inline tables have no headers, so line 1 is then used for all steps."""
     found = [text.count("\n", 0, match.start()) + 1 for match in _STEP_HEADER.finditer(text)]
     return found or [1]
 
 
 def place_of(text: str, where: str, number: int, key: str = "") -> str:
-    """Return where the step of this number, from 1, or one of its keys is: `night.toml, line 9:
-    step 2`.
+    """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
+    Steps count from 1.
     """
     lines = _lines(text)
     first = lines[min(number, len(lines)) - 1]
@@ -181,7 +181,7 @@ def _line_of(text: str, message: str) -> str:
 
 
 def _in_file_terms(message: str) -> str:
-    """Return the error with names of the file format."""
+    """Return the error message in the terms of the file format."""
     what, _, path = message.partition(" - at `$")
     step = re.match(r"\.steps\[(\d+)\]\.?", path)
     word = (path[step.end() :] if step else path).strip(".`")
@@ -208,7 +208,7 @@ def _step_words() -> set[str]:
 
 
 def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> None:
-    """`place`: returns where a key of this step is."""
+    """Check one step. `place` returns the position of a key of this step, for messages."""
     _check_keys(step, place("" if step.do in ACTIONS else "do"))
     _check_until(step, place("until"))
     if step.time_limit is not None:
@@ -286,7 +286,7 @@ def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, 
     """Return every parameter's value.
 
     Raises:
-        CtlError: `usage`, one is missing or unknown.
+        CtlError: `usage` if a parameter is missing or unknown.
     """
     values = {name: entry.default for name, entry in file.parameters.items()}
     for text in given:
@@ -314,7 +314,7 @@ def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
     """Return the log entry that `upto` names.
 
     Raises:
-        CtlError: `config`, it names none.
+        CtlError: `config` if `upto` is not the index of a log entry.
     """
     text = filled(str(step.upto), values).strip()
     if not text.isdecimal() or int(text) < 1:
@@ -327,7 +327,7 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
     """Return the nodes of a step, the leader last.
 
     Raises:
-        CtlError: `config`, a node is not a member.
+        CtlError: `config` if a node is not a member.
     """
     membership = observed.membership
     members = {*membership.members}

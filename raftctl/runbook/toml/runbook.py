@@ -45,11 +45,17 @@ _TIER: Final[Mapping[str, Tier]] = {
     "snapshot": Tier.MILD,
     "wait": Tier.MILD,
 }
-"""The others are moderate."""
+"""The tier of each action that is not moderate."""
 
 
 class FileParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`text`: the whole file; `values`: of its parameters; `drivers`: by node, for restarts."""
+    """The parameters of a runbook file.
+
+    Attributes:
+        text: The whole file.
+        values: The values of the file's parameters.
+        drivers: The driver of each node, for restarts.
+    """
 
     text: str
     where: str
@@ -59,7 +65,12 @@ class FileParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FileState(RestartState, kw_only=True):
-    """`file`: its name, path and digest. `nodes`: those of each step of the file."""
+    """What a run of a file remembers.
+
+    Attributes:
+        file: The name, the path and the digest of the file.
+        nodes: The nodes of each step of the file.
+    """
 
     file: dict[str, str] = msgspec.field(default={})
     nodes: list[list[int]] = msgspec.field(default=[])
@@ -87,7 +98,7 @@ class FileRunbook(Runbook):
         return f"runbook {self._file.name}"
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
-        """The node of the last step may be away."""
+        """Return the rule `all-healthy` if only the node of the last started step is away."""
         node = "".join(progress.begun[-1:]).rpartition("-")[2]
         return {"all-healthy"} if node.isdecimal() and not not_healthy(observed, but=int(node)) else ()
 
@@ -124,11 +135,10 @@ class FileRunbook(Runbook):
     def _check(
         self, session: Session, observed: Observation, step: StepEntry, nodes: Sequence[int], place: Callable[[str], str]
     ) -> None:
-        """Check with its values what a step would otherwise find out after earlier steps have
-        changed nodes.
+        """Check a step with the actual values, so that it does not fail after earlier steps have changed nodes.
 
         Raises:
-            CtlError: `config`, naming file and line.
+            CtlError: `config` if the step is invalid. The message names the file and the line.
         """
         values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
         if step.upto is not None:
