@@ -11,7 +11,7 @@ from raftctl.cluster.states import Flow
 
 _SENT: Final = 0.45
 _INSTALLED: Final = 0.9
-"""The shares of the progress bar at which these phases end, as on the status page."""
+"""The fractions of the progress bar at which the phases of a catch-up end, as on the status page."""
 
 
 def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:

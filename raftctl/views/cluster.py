@@ -77,7 +77,7 @@ def _positions(status: NodeStatus) -> list[str]:
 
 
 def _name_column(observed: Observation) -> list[Column]:
-    """Only members of etcd have names."""
+    """Return the column of names, if the cluster is etcd. Only members of etcd have names."""
     return [Column("NAME")] if any(node.name for node in observed.nodes) else []
 
 
@@ -134,7 +134,7 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
 
 
 def _permission(observed: Observation, target: Replication | None) -> str:
-    """A permission belongs to one leader and term, and expires."""
+    """Describe a node's permission to rejoin with less data: when it expires, and the leader and term that granted it."""
     leader = observed.leader
     if target is None or leader is None or not target.revert_armed:
         return ""
@@ -256,7 +256,8 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
     return {
         "node_id": node.node_id,
         "role": observed.role(node.node_id),
-        "state": state if (state := observed.state(node)) != "blank" else "learner",  # as released
+        # Released versions report a blank node as a learner.
+        "state": state if (state := observed.state(node)) != "blank" else "learner",
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,

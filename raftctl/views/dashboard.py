@@ -31,7 +31,7 @@ _REST_OF_LINE: Final = "\x1b[K"
 _BELOW: Final = "\x1b[J"
 _TITLES: Final = ("NODE", "ROLE", "STATE", "TERM", "APPLIED", "/S", "LAG", "CONTACT")
 _NARROW: Final = 72
-"""Narrower terminals show numbers only."""
+"""A terminal that is narrower than this shows only numbers."""
 
 
 _FULL_RATE: Final = 10.0
@@ -53,7 +53,9 @@ def lines(
     unicode: bool,
     runs: Sequence[str] = (),
 ) -> list[Line]:
-    """Return at most `height` lines of at most `width` characters. `runs`: what `status` says of runbooks."""
+    """Return at most `height` lines of at most `width` characters. `runs` has the lines that `status` prints
+    about runbooks.
+    """
     title = f"{_title(sample)}  [{sample.condition}]"
     shown: list[Line] = [
         (

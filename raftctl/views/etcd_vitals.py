@@ -1,4 +1,4 @@
-"""What fills the database of etcd, how its disks do, and when its certificates expire, as tables."""
+"""Tables about etcd: what fills the database, how fast the disks are, and when the certificates expire."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _member_row(vitals: Vitals, node: int) -> list[str]:
 
 
 def _certificate_rows(certificates: Sequence[CertificateInUse]) -> list[list[str]]:
-    """Certificates of one use that expire on the same day share a row."""
+    """Return the rows for the certificates. Certificates with the same use and the same expiry day share a row."""
     groups: dict[tuple[str, str], list[CertificateInUse]] = {}
     for one in certificates:
         groups.setdefault((one.use, one.not_after[:10] or "unknown: no handshake"), []).append(one)

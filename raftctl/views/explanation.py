@@ -24,7 +24,10 @@ class Case(msgspec.Struct, frozen=True):
 
 
 class DataToSend(msgspec.Struct, frozen=True):
-    """Data that has to be sent to a node, at least. None: unknown. A new member of etcd has only a name."""
+    """The least amount of data that must be sent to a node. An unknown amount is None.
+
+    A new member of etcd has no number yet, so it is identified by its name.
+    """
 
     to: int | str
     entries: int | None
@@ -66,7 +69,7 @@ _TONES = {"mild": Tone.GOOD, "moderate": Tone.WARN, "severe": Tone.BAD}
 
 
 def explained(explanation: Explanation) -> list[Part]:
-    """Return the view; cells are coloured lines."""
+    """Return the explanation as a view. Each `Cell` in the view is a coloured line."""
     tier = explanation.tier
     view: list[Part] = [
         Cell(f"{explanation.what[:1].upper()}{explanation.what[1:]}", Tone.STRONG),

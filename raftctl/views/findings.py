@@ -10,9 +10,7 @@ from raftctl.text import counted, printable
 
 
 def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table | str]:
-    """Return how many checks passed, and a line for each that failed. If `verbose`, return the table of
-    all.
-    """
+    """Return how many checks passed, and a line for each failed check. With `verbose`, return a table of all checks."""
     if verbose or not findings:
         return [rules_table(findings)] if findings else []
     held = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)

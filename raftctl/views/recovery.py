@@ -11,7 +11,7 @@ from raftctl.text import node_list
 
 
 def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Part]:
-    """Return the view. `written`: the file that has the plan, None if there is none."""
+    """Return the view of a recovery. `written` is the file with the plan, or None if no file was written."""
     voters = choice.configuration.voters
     left = choice.sound_voters
     columns = [
@@ -49,7 +49,7 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
 
 
 def _to_add(choice: Choice) -> list[str]:
-    """Return the values of `--add` for empty nodes at the addresses of the lost ones."""
+    """Return the values of `--add` for empty nodes at the addresses of the lost nodes."""
     nodes = choice.configuration.nodes
     lost = {node: nodes[node] for node in choice.configuration.voters if choice.survivor(node) is None and node in nodes}
     return [f"{node}={address.raft},{address.management or 'URL'}" for node, address in lost.items()]

@@ -1,6 +1,6 @@
 """Rates, histories and events from a series of observations.
 
-No I/O: observations and their times go in.
+The module does no I/O. Its input is the observations and their times.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _PLAIN: Final = "_.-~=+*#"
 
 
 class NodeSample(msgspec.Struct, frozen=True, kw_only=True):
-    """One node in one sample. Rates are entries per second since the last sample; None: unknown."""
+    """One node in one sample. Rates are in entries per second since the last sample, and are None if unknown."""
 
     node: int | None
     role: str
@@ -39,7 +39,7 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster at one moment; `changes`: events since the last sample, as text."""
+    """The cluster at one moment. `changes` has the events since the last sample, as text."""
 
     cluster: str | None
     leader: int | None
@@ -64,7 +64,7 @@ class Sampler:
         self.lags: dict[int, deque[float]] = {}
 
     def take(self, at_s: float, observed: Observation) -> Sample:
-        """Return the sample. `at_s`: time of the observation on a monotonic clock."""
+        """Return the sample for an observation. `at_s` is the time of the observation on a monotonic clock."""
         last = self._last
         passed_s = at_s - last[0] if last is not None else 0.0
         before = last[1] if last is not None else None
@@ -161,8 +161,9 @@ def _word(observed: Observation, node: int) -> str:
 
 
 def sparkline(values: Sequence[float], width: int, *, full: float, unicode: bool) -> str:
-    """Return the last `width` values as a line of small bars; the highest bar is the largest value,
-    at least `full`.
+    """Return the last `width` values as a line of small bars.
+
+    The highest bar stands for the largest value, or for `full` if all values are smaller.
     """
     shown = list(values)[-width:] if width > 0 else []
     bars = _BLOCKS if unicode else _PLAIN
