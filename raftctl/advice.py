@@ -68,7 +68,9 @@ class Command:
         return self._but(is_automatic=False)
 
     def taking_over(self) -> Self:
-        """Return the command, marked as one that finishes a run. Rules that the run broke do not refuse it."""
+        """Return the command, marked as one that finishes a run. Rules that the run itself broke do not
+        refuse the command.
+        """
         return self._but(takes_over_run=True)
 
     def into(self, file: str) -> Self:
@@ -117,7 +119,7 @@ class EngineCommand(Command):
 
 
 class OtherCommand(Command):
-    """A command line of the system, for what no command of ours does: `OtherCommand("chmod", 600, path)`."""
+    """A command line of another program, for tasks that our programs do not cover: `OtherCommand("chmod", 600, path)`."""
 
     program = ""
 
@@ -178,7 +180,7 @@ class Advice:
         return Advice(*(Step(text, command and change(command)) for text, command in self.steps))
 
     def __str__(self) -> str:
-        """Return all steps on one line, as JSON has them. Only `Output` adds the options of the cluster."""
+        """Return all steps on one line, as in JSON. Only `Output` adds the options that choose the cluster."""
         return "; ".join(map(str, self.steps))
 
     def __repr__(self) -> str:

@@ -14,8 +14,8 @@ from raftctl.advice import FILE, NODE, Advice, Command, Hint, N, Placeholder
 
 
 class Listed(enum.Enum):
-    """How a command appears in the help of its group. All commands work, and are in the
-    reference. The Tab key offers those that help lists. `raftctl --help` fits on a screen of 24 lines.
+    """How a command appears in the help of its group. All commands work, and are in the reference. Tab
+    completion offers the commands that the help lists. `raftctl --help` fits on a screen of 24 lines.
     """
 
     WITH_SUMMARY = enum.auto()
@@ -39,7 +39,7 @@ class Needs(enum.Flag):
 
 
 class Works(NamedTuple):
-    """A command works on etcd. The fields say what differs there.
+    """Marks a command as working on etcd. The fields say what differs there.
 
     Attributes:
         text: Replaces the description. Its first line is the summary.
@@ -61,10 +61,10 @@ class Entry(NamedTuple):
 
     Attributes:
         function: `module.function` in `raftctl.commands`; empty for a mere group.
-        summary: The line in the list of commands. Groups need it, and so do top-level commands, for
-            which it repeats the first line of the docstring.
+        summary: The line in the list of commands. Groups and top-level commands need a summary. For a
+            top-level command, the summary repeats the first line of the docstring.
         listed: How the help of its group shows the command.
-        default: The command of a group that is meant if the next word names none.
+        default: The subcommand that runs if the next word names no subcommand.
         example: The arguments of the example in the help.
         uses: Further examples: the arguments, by the words that introduce them.
         is_local: The command, or every command of the group, reaches no cluster or names its context
@@ -442,7 +442,7 @@ COMMANDS: Final = {
 
 
 def subcommands(path: str) -> list[str]:
-    """Return the paths of the commands in a group; those of the top level for an empty path."""
+    """Return the paths of the commands in a group. An empty path gives the top-level commands."""
     return [one for one in COMMANDS if one.rpartition(" ")[0] == path]
 
 
@@ -452,7 +452,7 @@ def panel_of(path: str) -> str | None:
 
 
 def example_of(path: str, *, on_etcd: bool = False) -> str:
-    """Return the command line that the help shows as an example; nothing for a group without one."""
+    """Return the command line that the help shows as an example. The text is empty for a group without an example."""
     row = COMMANDS.get(path, Entry())
     arguments = (on_etcd and row.etcd and row.etcd.example) or row.example
     return f"raftctl {path} {arguments}".rstrip() if arguments or row.function else ""

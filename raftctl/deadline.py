@@ -1,8 +1,8 @@
 """`--timeout`: one deadline for all requests of a command, and the default of each command.
 
-The client checks every request against the deadline. It starts with the first request and is paused
-while the user answers a question. A runbook is planned within it and then runs without one: its
-steps have limits of their own, so a rollback is always possible.
+The client checks every request against the deadline. The clock starts with the first request, and is paused
+while the user answers a question. A runbook is planned within the deadline, and then runs without a deadline.
+Its steps have limits of their own, so a rollback is always possible.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ STARTED_WITHIN_S: Final = 30.0
 TRANSIENT_S: Final = 3.0
 """How long it may take until every node knows of a change."""
 _TOO_LITTLE_S: Final = 0.01
-"""A request to a node on the same machine takes less."""
+"""Less time than this is too little for any request, even to a node on the same machine."""
 _TO_ANSWER_S: Final = 5.0
-"""As long as one request may take by default."""
+"""The default time limit of one request."""
 _IN_ALL: Final = "Give up after this time"
 _NAME: Final = "raftctl_takes"
 
@@ -34,7 +34,7 @@ class Deadline:
     """The point in time after which no request is sent.
 
     Args:
-        seconds: from now; 0: there is no deadline, and everything is tried once.
+        seconds: The time from now. With 0 there is no deadline, and everything is tried once.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -42,11 +42,11 @@ class Deadline:
         self.begin(seconds)
 
     def restart(self) -> None:
-        """Start over: what comes next has the whole time again."""
+        """Restart the clock, so that the next operation has the whole time again."""
         self._ends_at = time.monotonic() + self.seconds if self._repeats else math.inf
 
     def begin(self, seconds: float, option: str = "--timeout") -> None:
-        """Set the deadline. `option`: the option that sets it, for messages."""
+        """Set the deadline. `option` names the option that sets the deadline, for messages."""
         self.seconds = seconds
         self.option = option
         self._repeats = seconds > 0
@@ -59,7 +59,7 @@ class Deadline:
 
     @property
     def left_s(self) -> float:
-        """Not below zero; infinite without a deadline."""
+        """The remaining time in seconds. The value is never negative, and is infinite without a deadline."""
         return max(0.0, self._ends_at - time.monotonic())
 
     @property
@@ -75,12 +75,16 @@ class Deadline:
         return True
 
     def within(self, most_s: float) -> Deadline:
-        """Return the deadline of a wait that this one may shorten; its `seconds` are those to announce."""
+        """Return a deadline for a wait of at most `most_s`, shortened to the time that this deadline has left.
+
+        The `seconds` of the result are suitable for a message to the user.
+        """
         return Deadline(min(most_s, self.seconds, math.ceil(min(most_s, self.left_s))))
 
     def server_wait_s(self, most_s: float, *, is_needed: bool = False) -> float:
-        """How long a node may hold back its reply (`?wait=`) so that the reply still arrives in
-        time; 0: it must not.
+        """Return how long a node may hold back its reply (`?wait=`) so that the reply still arrives in time.
+
+        0 means that the node must reply at once.
 
         Args:
             is_needed: The request has no result without a wait. The one try of `--timeout 0` then
@@ -106,14 +110,14 @@ def poll(seconds: float, every_s: float = 0.1) -> Callable[[], bool]:
 
 
 class TimeoutMeaning(NamedTuple):
-    """What `--timeout` means for a command. `seconds` None: nothing."""
+    """What `--timeout` means for a command. If `seconds` is None, the option has no effect."""
 
     seconds: float | None = TIMEOUT_S
     what: str = _IN_ALL
 
     @property
     def help(self) -> str:
-        """For `--help` of the command."""
+        """The description of `--timeout` in the command's `--help`."""
         return (
             "Has no effect here."
             if self.seconds is None
@@ -126,8 +130,8 @@ def timeout_means(seconds: float | None, what: str = _IN_ALL) -> Callable[[F], F
     `TIMEOUT_S`.
 
     Args:
-        seconds: the default; None: the command sends no request, or runs until it is stopped.
-        what: what the limit applies to.
+        seconds: The default limit, or None if the command sends no request or runs until it is stopped.
+        what: What the limit applies to.
     """
 
     def declare(function: F) -> F:

@@ -16,7 +16,7 @@ from raftctl.advice import Advice, Hint
 
 
 class ExitCode(enum.IntEnum):
-    """0 means done *and observed*, never "accepted"."""
+    """The exit codes of raftctl. 0 means done *and observed*, never merely "accepted"."""
 
     DONE = 0
     BUG = 1
@@ -135,7 +135,7 @@ EXIT_CODES: Final[Mapping[str, ExitCode]] = {
     "timed_out": ExitCode.NOT_OBSERVED,
     "transfer_timed_out": ExitCode.NOT_OBSERVED,
     "election_lost": ExitCode.NOT_OBSERVED,
-    # the cluster or the node is not able to
+    # The cluster or the node cannot carry out the request.
     "no_leader": ExitCode.NO_QUORUM,
     "no_quorum": ExitCode.NO_QUORUM,
     "overloaded": ExitCode.UNREACHABLE,
@@ -146,9 +146,7 @@ EXIT_CODES: Final[Mapping[str, ExitCode]] = {
     "storage_failed": ExitCode.DEGRADED,
     "internal": ExitCode.BUG,
 }
-"""Error code to exit code. An unknown code of a newer endpoint gets the exit code of its HTTP
-status.
-"""
+"""The exit code of each error code. An unknown code from a newer endpoint gets the exit code of its HTTP status."""
 
 _BY_STATUS: Final[Mapping[int, ExitCode]] = {
     400: ExitCode.USAGE,
@@ -167,7 +165,7 @@ _BY_STATUS: Final[Mapping[int, ExitCode]] = {
 }
 
 UNKNOWN_OUTCOMES: Final = frozenset({"outcome_unknown", "timed_out", "reply_lost", "unclear_answer"})
-"""After these errors the change may still take effect: check, do not repeat."""
+"""After these errors the change may still take effect. The user should check the outcome, and not repeat the change."""
 
 
 _TRANSIENT: Final = (UNKNOWN_OUTCOMES - {"unclear_answer"}) | {
@@ -194,7 +192,8 @@ class CtlError(Exception):
     Args:
         code: A stable name in snake case.
         message: What failed, and where.
-        reasons: Several causes, which a person reads on one line each. `message` and JSON have them after a colon.
+        reasons: Several causes, which are printed on one line each. `message` and JSON append the causes
+            after a colon.
         unchanged: The failed request changed nothing. The output says so, because only the session
             knows whether an earlier request of the command changed something.
         hint: What to do next.
@@ -232,11 +231,13 @@ class CtlError(Exception):
 
     @property
     def hint(self) -> Advice:
-        """What to do next. It cannot be replaced; see `add_hint`."""
+        """What to do next. The hint cannot be replaced; see `add_hint`."""
         return self._hint
 
     def add_hint(self, *parts: Hint, first: bool = False) -> None:
-        """Add steps, after the present ones unless they are likelier to help. A caller never replaces the present steps."""
+        """Add steps to the hint: after the existing steps or, with `first`, before them. Existing steps are
+        never replaced.
+        """
         self._hint = Advice(Advice(*parts), self._hint) if first else Advice(self._hint, *parts)
 
     @property
@@ -248,14 +249,12 @@ class CtlError(Exception):
 
     @property
     def outcome_unknown(self) -> bool:
-        """The request may have been carried out."""
+        """Whether the request may have been carried out."""
         return self.code in UNKNOWN_OUTCOMES
 
     @property
     def is_transient(self) -> bool:
-        """The same request may succeed in a moment. A change must be repeated with the same request
-        id.
-        """
+        """Whether the same request may succeed in a moment. A change must be repeated with the same request id."""
         return self.code in _TRANSIENT
 
 

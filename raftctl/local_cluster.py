@@ -48,8 +48,11 @@ ca = "../certs/ca.crt"
 
 
 class NodeProcess(msgspec.Struct):
-    """One node. `pid` 0: not started; `began`: start time of the process in clock ticks since
-    boot.
+    """The process of one node.
+
+    Attributes:
+        pid: The process id, or 0 if the node is not started.
+        began: The start time of the process, in clock ticks since boot.
     """
 
     management: str
@@ -59,7 +62,7 @@ class NodeProcess(msgspec.Struct):
 
 
 class State(msgspec.Struct):
-    """`tls`: whether the nodes have certificates."""
+    """The saved state of a local cluster. `tls` says whether the nodes have certificates."""
 
     cluster: str
     nodes: dict[int, NodeProcess]
@@ -67,7 +70,9 @@ class State(msgspec.Struct):
 
 
 def sandbox_path(directory: Path | None) -> Path:
-    """Return the directory: as given, from the environment, of the last `dev up`, or the
+    """Return the directory of the local cluster.
+
+    The first of these is used: the argument, the environment, the directory of the last `dev up`, the
     default.
     """
     if directory is not None:
@@ -99,7 +104,7 @@ class Sandbox:
         """Return the local cluster in a directory, with its running processes.
 
         Raises:
-            CtlError: There is none.
+            CtlError: The directory has no local cluster.
         """
         path = directory / _STATE_FILE
         try:
@@ -120,7 +125,7 @@ class Sandbox:
         """Write the configuration of all nodes.
 
         Args:
-            tls: also make certificates for them and for a client.
+            tls: Whether to also create certificates for the nodes and for a client.
 
         Raises:
             CtlError: Ports or directory cannot be used.
@@ -154,7 +159,7 @@ class Sandbox:
         """Check that the ports are free.
 
         Raises:
-            CtlError: `port_taken`, naming the first port that is in use.
+            CtlError: `port_taken` if a port is in use. The message names the first such port.
         """
         for number, node in self.state.nodes.items():
             if number not in numbers:
@@ -167,12 +172,12 @@ class Sandbox:
                     )
 
     def purge(self) -> None:
-        """Remove the directory with all data. Only while no node runs.
+        """Remove the directory with all data. No node may be running.
 
         The state file is removed last, so that a failed purge can be repeated.
 
         Raises:
-            CtlError: Something cannot be removed; everything else is.
+            CtlError: Some files cannot be removed. All other files are removed.
         """
         state = self.directory / _STATE_FILE
         left = [failure for path in sorted(self.directory.iterdir()) if path != state for failure in _remove(path)]
@@ -197,8 +202,9 @@ class Sandbox:
         return node.pid != 0 and _began(node.pid) == node.began
 
     def start(self, number: int) -> bool:
-        """Start the process of a node unless it runs; return whether it was started. It keeps
-        running when raftctl ends.
+        """Start the process of a node unless it is running, and return whether a process was started.
+
+        The process keeps running when raftctl exits.
         """
         with self._editing(number):
             if self.running(number) or self._adopted(number):
@@ -217,11 +223,10 @@ class Sandbox:
         return True
 
     def _adopted(self, number: int) -> bool:
-        """Find a process whose pid was not saved, because raftctl died right after it had started
-        it; return whether there is one.
+        """Find a node's process whose pid was not saved, and return whether there is such a process.
 
-        The lock file of the node has its pid. The process is ours if its arguments contain our
-        configuration file.
+        The pid is missing if raftctl died right after starting the process. The node's lock file has the pid
+        too. The process is ours if its arguments contain our configuration file.
         """
         try:
             pid = int((self._node_dir(number) / "data" / "lock").read_text("ascii").split()[0])
@@ -235,10 +240,7 @@ class Sandbox:
         return self.running(number)
 
     def stop(self, number: int) -> bool:
-        """Stop the process of a node with SIGTERM, then with SIGKILL.
-
-        Returns: Whether SIGTERM was enough.
-        """
+        """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
         in_order = True
         if not self.running(number):
             self._adopted(number)
@@ -254,7 +256,7 @@ class Sandbox:
         if self.running(number):
             raise CtlError("not_observed", f"process {node.pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
-            if saved.pid == node.pid:  # else it was started again
+            if saved.pid == node.pid:  # otherwise the node was started again meanwhile
                 saved.pid = saved.began = 0
         return in_order
 
@@ -262,7 +264,7 @@ class Sandbox:
         """Wipe a stopped node, keeping its vote; return where the old data is kept.
 
         Args:
-            expect_boot: refuse if the node was started since; None: do not check.
+            expect_boot: Refuse the wipe if the node was started after this boot. None skips the check.
         """
         boot = [] if expect_boot is None else ["--expect-boot", str(expect_boot)]
         return self._raft_engine(number, "wipe", "--recover-until", recover_until.as_argument, "--reason", reason, *boot)
@@ -286,10 +288,10 @@ class Sandbox:
         return done.stdout.strip()
 
     def check_alive(self, numbers: Iterable[int] | None = None) -> None:
-        """Check that the processes of the nodes run.
+        """Check that the processes of these nodes are running. If `numbers` is None, check all nodes.
 
         Raises:
-            CtlError: A process has exited. The message has the end of its log. `numbers` None: check all.
+            CtlError: A process has exited. The message has the end of the node's log.
         """
         for number in self.state.nodes if numbers is None else numbers:
             if not self.running(number) and not self._adopted(number):
@@ -301,8 +303,8 @@ class Sandbox:
                 )
 
     def all_listen(self) -> bool:
-        """Return whether the processes themselves listen: another cluster may answer at their
-        addresses.
+        """Return whether the nodes' own processes listen at their ports. Another cluster may answer at the
+        same addresses.
         """
         return all(listens(node.pid, int(node.management.rpartition(":")[2])) for node in self.state.nodes.values())
 
@@ -326,7 +328,7 @@ class Sandbox:
 
     @property
     def client_files(self) -> tuple[Path, Path, Path] | None:
-        """The CA, certificate and key of the client; None: without TLS."""
+        """The CA, the certificate and the key of the client, or None without TLS."""
         if not self.state.tls:
             return None
         return self._certificates / "ca.crt", self._certificates / f"{_CLIENT}.crt", self._certificates / f"{_CLIENT}.key"
@@ -366,7 +368,9 @@ class Sandbox:
 
     @contextlib.contextmanager
     def _editing(self, number: int) -> Iterator[NodeProcess]:
-        """Yield a node as the file has it now, and save it. Other commands wait meanwhile."""
+        """Yield a node's entry as the state file has it now, and save the entry afterwards. Other commands
+        wait meanwhile.
+        """
         path = self.directory / _STATE_FILE
         with exclusive(path):
             self.state = msgspec.json.decode(path.read_bytes(), type=State, strict=False)
@@ -416,7 +420,7 @@ def has_socket(pid: int, sockets: Container[str]) -> bool:
                 if str(entry.readlink()) in sockets:
                     return True
     except OSError:
-        pass  # it has ended, or belongs to another user
+        pass  # the process has exited, or belongs to another user
     return False
 
 

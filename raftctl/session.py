@@ -40,9 +40,7 @@ from raftctl.output.render import Output
 from raftctl.text import expiry, printable
 
 _ELECTIONS: Final = 10
-"""Election timeouts that a cluster with a quorum gets to elect a leader: votes may be split more
-than once.
-"""
+"""The number of election timeouts that a cluster with a quorum gets to elect a leader. Votes may split more than once."""
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 CREDENTIALS_HINT: Final = "pass a token with --token-file, or a certificate with --cert and --key"
 _UNKNOWN_CREDENTIAL: Final = Advice(
@@ -62,7 +60,7 @@ class TypedNode(str):
 
 
 class Session:
-    """One command in one process. `exit_code`: for commands whose answer is the exit code."""
+    """One command in one process. Commands whose answer is an exit code set `exit_code`."""
 
     def __init__(self, flags: Flags, config: ConfigFile | None = None) -> None:
         self.flags = flags
@@ -74,8 +72,9 @@ class Session:
         """The name of the command in the table of commands, such as `member add`."""
         self.explains = False
         self.warns_of_credentials = True
-        """Whether secrets that others can read, and certificates that end, are warnings; `doctor`
-        reports them itself.
+        """Whether to warn about secrets that other users can read, and about expiring certificates.
+
+        `doctor` reports these problems itself.
         """
         self.timeout_meaning = TimeoutMeaning()
         self.seen: Observation | None = None
@@ -85,7 +84,7 @@ class Session:
         self._first_seen: Observation | None = None
 
     def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
-        """Run another command as if it had been typed after these options. Return its session and its error."""
+        """Run another command as if it had been typed after `flags`. Return that command's session and error."""
         assert self.dispatch is not None, "only a command runs another one"
         nested, failure = Invocation(self.dispatch, flags), None
         try:
@@ -104,9 +103,7 @@ class Session:
         self.flags = self.flags.but(dry_run=True)
 
     def override_flags(self, **flags: object) -> None:
-        """Change options as if they had been typed so. Endpoints: before the first use of
-        `client`.
-        """
+        """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
         self.flags = self.flags.but(**flags)
         self.settings = Settings(self.flags)
 
@@ -117,7 +114,7 @@ class Session:
 
     @functools.cached_property
     def deadline(self) -> Deadline:
-        """The deadline of all requests. It starts with the first one."""
+        """The deadline of all requests. The clock starts with the first request."""
         return Deadline(self.timeout_s if self.timeout_meaning.seconds is not None else 0.0)
 
     @functools.cached_property
@@ -132,18 +129,18 @@ class Session:
 
     @property
     def engine(self) -> HttpClusterClient:
-        """The client of a cluster of raft_engine, for what only that has."""
+        """The client of a raft_engine cluster, for the calls that only raft_engine supports."""
         return _of_engine(self.client)
 
     @property
     def etcd(self) -> EtcdClient:
-        """The client of a cluster of etcd, for what only etcd has."""
+        """The client of an etcd cluster, for the calls that only etcd supports."""
         if not isinstance(client := self.client, EtcdClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return client
 
     def ports_of_bare_hosts(self) -> dict[str, list[str]]:
-        """Return the URLs that stand for each endpoint which is only a host."""
+        """Return the URLs to use for each endpoint that is a bare host."""
         settings = self.settings
         if not settings.bare_hosts:
             return {}
@@ -152,7 +149,10 @@ class Session:
         )
 
     def update_context(self) -> None:
-        """After a change of members, give the context their addresses. The command has succeeded, so this only warns."""
+        """Store the members' addresses in the context after a change of members.
+
+        The command has already succeeded, so a failure is only a warning.
+        """
         name = self.settings.context_name
         if self.changes.has_changed_members and self._first_seen and name and self.settings.endpoints_are_of_context:
             self.deadline.restart()
@@ -175,14 +175,15 @@ class Session:
             settings.use_plaintext()
 
     def aim_at(self, endpoints: Sequence[str], cluster_id: str) -> None:
-        """Make `client` that of a new cluster, whichever one the context is pinned to. The context's
-        token and certificates still apply.
+        """Point `client` at a new cluster, even if the context is pinned to a different cluster.
+
+        The context's token and certificates still apply.
         """
         self._fall_back_to_plaintext()
         self.client = self._client(endpoints, ClusterIdentity(named=cluster_id))
 
     def pin_context(self, observed: Observation) -> None:
-        """Pin the context to a cluster that has taken the place of its own, if it has an endpoint in it."""
+        """Pin the context to a cluster that has replaced the context's cluster, if an endpoint leads to the new cluster."""
         name, entry, leader = self.settings.context_name, self.settings.context, observed.leader
         if name is None or entry is None or leader is None or not self.settings.endpoints_are_of_context:
             return
@@ -204,7 +205,8 @@ class Session:
         """Return a client of other endpoints. No context is needed.
 
         Args:
-            tls: for another cluster than that of the context, whose token must not go there.
+            tls: The TLS settings for a cluster other than the context's. The context's token must not be sent
+                to that cluster.
         """
         if tls is None:
             self._fall_back_to_plaintext()
@@ -253,12 +255,12 @@ class Session:
         )
 
     def _warn_of_credentials(self, tls: Tls) -> None:
-        self.warns_of_credentials = False  # once, however many clients there are
+        self.warns_of_credentials = False  # warn only once, however many clients there are
         for path in self.settings.secret_files:
             try:
                 found = path.stat()
             except OSError:
-                continue  # an error of its own where it is needed
+                continue  # the code that needs the file reports the error
             if found.st_mode & 0o077 and found.st_uid == os.geteuid():
                 self.output.warn(
                     f"other users of this machine can read {path}", "fix it with", OtherCommand("chmod", 600, path)
@@ -277,8 +279,8 @@ class Session:
         """Poll all nodes.
 
         Args:
-            full_timeout_for: as in `ClusterClient.observe`.
-            last: in a loop, the poll before; it is returned if the deadline cuts this one short.
+            full_timeout_for: As in `ClusterClient.observe`.
+            last: The previous poll, in a loop. That poll is returned if the deadline cuts the new poll short.
 
         Raises:
             CtlError: No node answers.
@@ -297,12 +299,12 @@ class Session:
         return last if is_late or any(node.is_unknown for node in observed.nodes) else observed
 
     def observe_with_leader(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        """Poll all nodes; while a quorum is up without a leader, again, for the time of a few
-        elections.
+        """Poll all nodes, and return the last observation, which may have no leader.
+
+        While a quorum is up without a leader, the poll is repeated for the time of a few elections.
 
         Args:
-            full_timeout_for: as in `ClusterClient.observe`.
-        Returns: the last observation. It may have no leader.
+            full_timeout_for: As in `ClusterClient.observe`.
 
         Raises:
             CtlError: No node answers.
@@ -312,17 +314,20 @@ class Session:
         elections = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
         while observed.leader is None and observed.quorum.reached and not elections.is_over and self.deadline.again():
             seen = self.client.observe(full_timeout_for=full_timeout_for)
-            if not seen.statuses or (seen.leader is None and seen.quorum.unknown):  # cut short: the last one says more
+            # The poll was cut short, so the previous poll says more.
+            if not seen.statuses or (seen.leader is None and seen.quorum.unknown):
                 break
             self.seen = observed = seen
         return observed
 
     def node_id(self, typed: str) -> int:
-        """Return the id of a node as it was typed: by its id or host; on etcd by its name, or by the id that
-        etcdctl prints.
+        """Return the id of a node that was typed as an id or a host.
+
+        On etcd, a member may also be typed as its name, or as the id that etcdctl prints.
 
         Raises:
-            CtlError: `usage`; on etcd also not_found_here, unreachable.
+            CtlError: `usage` if the text does not identify one node. On etcd, also `not_found_here` if no
+                member matches, and `unreachable` if no member answers.
         """
         if self.settings.engine is not Engine.ETCD:
             return node_at(typed, self.observe()) if is_host(typed) else node_number(typed)
@@ -334,7 +339,7 @@ class Session:
             raise
         try:
             number = node_named(typed, self.etcd.listed_members())
-        except CtlError as error:  # a member that is being rebuilt is in the context alone
+        except CtlError as error:  # while a member is being rebuilt, only the context knows its name
             nodes = self.settings.context_or_none.nodes if self.settings.context_or_none is not None else {}
             named = [node for node, entry in nodes.items() if entry.member == typed]
             if error.code != "not_found_here" or not named:
@@ -348,7 +353,7 @@ class Session:
         """Check `--confirm`, if it was given.
 
         Raises:
-            CtlError: It names another cluster.
+            CtlError: `--confirm` names another cluster.
         """
         check_name(self.settings, cluster)
 
@@ -390,7 +395,7 @@ class Invocation:
         self._dispatch = dispatch
 
     def begin(self, flags: Flags) -> None:
-        """Take parsed options; later ones take precedence."""
+        """Add parsed options. Later options take precedence."""
         self.session = Session(flags.over(self.session.flags))
 
     def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:

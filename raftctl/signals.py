@@ -1,11 +1,12 @@
-"""When Ctrl-C takes effect: not during start-up, then at any time as KeyboardInterrupt, and no
-longer once the outcome is known.
+"""Controls when Ctrl-C takes effect.
 
-While modules are imported an interrupt is deferred: inside an import it would end in a traceback,
-or in a half-built class that crashes the interpreter (msgspec 0.22). Once the outcome is known, an
-interrupt must not change the exit code. A closed terminal does not stop a runbook. After its last
-message, an interrupted program is killed by SIGINT, so that the loop or script of the shell that
-started it ends, too.
+Ctrl-C is deferred during start-up, then raises KeyboardInterrupt at any time, and has no effect once the
+outcome is known.
+
+While modules are imported an interrupt is deferred: inside an import, the interrupt would end in a traceback,
+or in a half-built class that crashes the interpreter (msgspec 0.22). Once the outcome is known, an interrupt
+must not change the exit code. A closed terminal does not stop a runbook. After its last message, an
+interrupted program is killed by SIGINT, so that the loop or script of the shell that started it ends, too.
 Source: signal(7); pthread_sigmask(3).
 """
 
@@ -38,7 +39,7 @@ def allow_interrupts() -> None:
     """Let Ctrl-C through.
 
     Raises:
-        KeyboardInterrupt: One was deferred.
+        KeyboardInterrupt: A Ctrl-C was deferred.
     """
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # else raftctl was started with Ctrl-C ignored
         _handle(signal.SIGINT, interrupt)
@@ -46,9 +47,7 @@ def allow_interrupts() -> None:
 
 
 def ignore_all() -> None:
-    """Ignore every signal that asks the program to end: it is about to, and its exit code is
-    decided.
-    """
+    """Ignore every signal that asks the program to exit. The program is about to exit, and its exit code is decided."""
     for number in _ALL:
         _handle(number, signal.SIG_IGN)
 
@@ -63,12 +62,12 @@ def interrupt_on_sigterm() -> None:
 
 
 def _handle(number: int, handler: Any) -> None:
-    with contextlib.suppress(ValueError):  # not the main thread: signals belong to the program that embeds this
+    with contextlib.suppress(ValueError):  # not the main thread: signals belong to the program that embeds raftctl
         signal.signal(number, handler)
 
 
 def end_by_interrupt() -> None:
-    """End the process by SIGINT, as nothing is left to do. Returns if SIGTERM was the interrupt."""
+    """Kill the process with SIGINT, once nothing is left to do. If the interrupt was SIGTERM, return instead."""
     if _sigterm_came:
         return
     end()
@@ -92,16 +91,16 @@ def interrupt(number: int, frame: FrameType | None) -> None:
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:
-    """Unlike SIG_IGN, this is not inherited by the commands that a runbook starts."""
+    """Ignore a signal. Unlike SIG_IGN, this handler is not inherited by the commands that a runbook starts."""
 
 
 @contextlib.contextmanager
 def deferred() -> Iterator[None]:
     """Defer SIGINT and SIGTERM inside the block.
 
-    For what must not be interrupted halfway, and for msgspec: an interrupt during its first use of
-    a Struct crashes the interpreter (0.22). Blocking signals in one thread is not enough, as
-    another thread may receive them.
+    Use the block for work that must not be interrupted halfway. msgspec 0.22 needs it too: an interrupt
+    during the first use of a Struct crashes the interpreter. Blocking signals in one thread is not enough,
+    because another thread may receive the signals.
     """
     came: list[int] = []
 

@@ -39,8 +39,9 @@ def _as_typed(character: str) -> str:
 
 
 def typed_bytes(typed: str) -> bytes:
-    """Return the bytes of a key or value that was typed: UTF-8, whatever the locale. Bytes that are
-    no characters in the locale stay as they are.
+    """Return the bytes of a typed key or value in UTF-8, whatever the locale.
+
+    Bytes that are not valid characters in the locale stay unchanged.
     """
     return typed.encode("utf-8", "surrogateescape")
 
