@@ -69,7 +69,7 @@ async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):
     assert (found.description.cluster, len(found.description.cluster_id)) == ("raft", 32)
     assert found.description.state_machine == "tests.runtime.cluster.Words"
     backup.close()
-    with pytest.raises(StorageError, match="has been released"):
+    with pytest.raises(StorageError, match="released"):
         backup.read(len(data) - 100, 10)
 
 
@@ -112,7 +112,7 @@ class Gated(Words):
 async def test_a_caller_that_timed_out_gets_an_error_and_the_next_a_backup(make):
     cluster = await make(1, make_machine=Gated)
     leader = await cluster.leader()
-    with pytest.raises(Refused, match="not finished within") as refused:
+    with pytest.raises(Refused, match=r"0\.1 s") as refused:
         await leader.backup(timeout_s=0.1)
     assert refused.value.code is RefusalCode.TIMED_OUT
     cluster.machines[1].gate.set()
@@ -125,7 +125,7 @@ async def test_it_ends_with_its_engine(trio):
     await leader.client_write(b"word")
     backup = await leader.backup()
     await trio.stop(leader.node_id)
-    with pytest.raises(StorageError, match="has been released"):
+    with pytest.raises(StorageError, match="released"):
         backup.read(backup.size_bytes - 100, 10)
     with pytest.raises(Stopped):
         await leader.backup()

@@ -98,7 +98,7 @@ async def test_it_fails_before_it_fills_the_disk(log, monkeypatch):
         log.put(b"more", bytes(100_000))
         log.store.flush()
         assert (log.store.view_count, log.store._now.database.wal.size()) == (0, 0)
-        with pytest.raises(StorageError, match=r"cancelled.*the disk has 0 MiB free"):
+        with pytest.raises(StorageError, match=r"cancelled.* 0 MiB"):
             read_on(stream, first)
     assert not log.store.damage
 

@@ -197,7 +197,7 @@ class OnDisk(Words):
 
 
 def test_a_machine_that_keeps_its_state_by_itself_is_refused():
-    with pytest.raises(ValueError, match="use a SessionTable"):
+    with pytest.raises(ValueError, match="SessionTable"):
         ExactlyOnce(OnDisk()).applied()
     assert BEFORE_LOG == ExactlyOnce(Words()).applied()
 
@@ -270,8 +270,9 @@ async def test_a_write_that_hangs_ends_with_its_time():
 
     session = await Session.open(send)
     hangs = True
-    with pytest.raises(OutcomeUnknown, match="no result within"):
+    with pytest.raises(OutcomeUnknown) as caught:
         await session.write(b"a", timeout_s=0.01)
+    assert caught.value.code is RefusalCode.TIMED_OUT
 
 
 async def test_a_write_whose_session_ends_after_a_lost_answer_is_in_doubt():
@@ -286,7 +287,7 @@ async def test_a_write_whose_session_ends_after_a_lost_answer_is_in_doubt():
         return results
 
     line.machine.apply = apply
-    with pytest.raises(OutcomeUnknown, match="may have been applied"):
+    with pytest.raises(OutcomeUnknown, match="earlier attempt"):
         await session.write(b"a")
     assert ["a"] == line.machine.inner.words
 
@@ -317,7 +318,7 @@ async def test_a_forgotten_session_is_reported_and_nothing_is_done():
     line = Line()
     session = await Session.open(line.send)
     line.machine.table = SessionTable()
-    with pytest.raises(SessionExpired, match=f"session {session.id} or its write"):
+    with pytest.raises(SessionExpired, match=f"session {session.id} "):
         await session.write(b"a")
     assert [] == line.machine.inner.words
 

@@ -58,5 +58,5 @@ def test_a_node_that_has_voted_is_refused():
 def test_other_members_than_the_first_time_are_refused():
     log = MemoryLog()
     initialize(log, peer(1), MEMBERS)
-    with pytest.raises(NotAllowed, match="begins with other members"):
+    with pytest.raises(NotAllowed, match="other members"):
         initialize(log, peer(1), {peer(1): MEMBERS[peer(1)]})

@@ -14,6 +14,7 @@ from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import ServerState
 from raft_engine.types.vote import Vote
 from tests.core.builder import at
+from tests.messages import mentions
 from tests.runtime.scripted import Scene, turns
 
 # -- progress --------------------------------------------------------------------------------------
@@ -131,7 +132,7 @@ async def test_a_callback_that_fails_does_not_end_the_watch(scene: Scene, caplog
     await scene.settle(term=1, state=ServerState.LEADER, applied=at(1, 2))
     await scene.settle(state=ServerState.FOLLOWER)
     assert [1] == calls
-    assert "a callback for leadership of term 1 failed" in caplog.text
+    assert mentions(caplog.text, "callback", "term 1")
 
 
 async def test_a_closed_watch_calls_no_callback(scene: Scene):

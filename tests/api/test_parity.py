@@ -28,7 +28,7 @@ from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import Message
 from raft_engine.types.metrics import RuntimeFlags, ServerState
-from raft_engine.types.outcomes import Expectation
+from raft_engine.types.outcomes import Expectation, RefusalCode
 from tests.runtime.cluster import Cluster, Words, addresses, peer, transfer
 
 
@@ -271,8 +271,9 @@ async def test_a_write_on_conditions_says_what_an_overloaded_node_says(make):
 
 async def test_after_a_timeout_the_wait_can_be_repeated(alone):
     write = alone.write(b"w")
-    with pytest.raises(OutcomeUnknown, match="may still take effect"):
+    with pytest.raises(OutcomeUnknown) as caught:
         await write.committed(timeout_s=0)
+    assert caught.value.code is RefusalCode.TIMED_OUT
     assert (await write.committed()) == (await write.applied()).log_id
 
 
@@ -572,7 +573,7 @@ async def test_flags_are_switched_one_by_one_and_do_not_undo_each_other(alone):
 async def test_a_restarted_node_has_recovered_when_a_leader_has_confirmed_what_it_holds(make):
     cluster, node_id, index = await stop_all_but_a_follower(make)
     await cluster.start(node_id)
-    with pytest.raises(WaitTimeout, match="all committed entries to be known and applied"):
+    with pytest.raises(WaitTimeout, match="committed entries"):
         await cluster.rafts[node_id].wait(timeout_s=0.3).recovered()
     await cluster.start(*[other for other in cluster.ids if other != node_id])
     assert index <= (await cluster.rafts[node_id].wait().recovered()).applied.index

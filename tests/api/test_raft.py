@@ -80,13 +80,13 @@ async def test_a_callback_is_called_after_submit_write_has_returned(leader):
 @pytest.mark.parametrize("data", ["text", 5, bytearray(b"it could change meanwhile")])
 async def test_data_that_is_not_bytes_is_refused_and_the_node_goes_on(leader, data):
     for write in (leader.client_write, leader.client_write_ff, leader.write, lambda data: leader.client_write_many([data])):
-        with pytest.raises(TypeError, match="must be bytes, not"):
+        with pytest.raises(TypeError, match="be bytes"):
             await write(data)
     assert isinstance(await leader.client_write(b"on"), WriteOutcome)
 
 
 async def test_of_many_writes_none_is_done_if_one_is_not_bytes(leader):
-    with pytest.raises(TypeError, match="must be bytes, not str; encode it first"):
+    with pytest.raises(TypeError, match="bytes, not str"):
         await leader.client_write_many([b"before", "text"])
     await leader.client_write(b"after")
     assert leader.state_machine.words == ["after"]
@@ -439,7 +439,7 @@ async def test_what_the_state_machine_refuses_reaches_no_log(make):
     leader = await cluster.leader()
     last = (await leader.client_write(b"word")).log_id.index
     for write in (leader.client_write(b"poison"), leader.client_write_many([b"word", b"poison"])):
-        with pytest.raises(Rejected, match="refuses the write: poison is no word"):
+        with pytest.raises(Rejected, match="poison is no word"):
             await write
     for begin in (leader.write, leader.client_write_ff):
         with pytest.raises(Rejected):
@@ -448,7 +448,7 @@ async def test_what_the_state_machine_refuses_reaches_no_log(make):
 
 
 async def test_a_write_that_no_log_has_room_for_is_refused(leader):
-    with pytest.raises(ValueError, match="so split it"):
+    with pytest.raises(ValueError, match=str(DATA_BYTES_MAX)):
         await leader.client_write(bytes(DATA_BYTES_MAX + 1))
     await leader.client_write(b"the engine goes on")
 

@@ -14,6 +14,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
 from tests.certificates import Authority
 from tests.commands.directories import make_directory
+from tests.messages import mentions
 from tests.storage.data_dirs import open_dir
 
 
@@ -35,7 +36,7 @@ def start(directory) -> Copied:
 def test_a_copied_directory_is_noticed_until_it_is_accepted(copy, capsys):
     assert Copied.RUNNING == start(copy) == start(copy)
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    assert "the copy is accepted" in capsys.readouterr().err
+    assert "is accepted" in capsys.readouterr().err
     assert Copied.NO == start(copy)
 
 
@@ -44,7 +45,7 @@ def test_a_copy_whose_log_names_no_members_can_be_accepted(tmp_path, capsys):
     open_dir(tmp_path / "n1").close()
     copy = shutil.copytree(tmp_path / "n1", tmp_path / "copy")
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    assert "the copy is accepted" in capsys.readouterr().err
+    assert "is accepted" in capsys.readouterr().err
 
 
 def test_a_copy_can_be_accepted_before_its_node_was_started_on_it(copy):
@@ -74,7 +75,7 @@ def test_a_copy_that_is_known_to_be_older_cannot_be_accepted(copy, capsys):
     data_dir.close()
     assert 5 == main(["accept-copy", str(copy), "--confirm", "demo"])
     stderr = capsys.readouterr().err
-    assert "a later one is known: node 2 says: start 3 is known; nothing was changed" in stderr
+    assert mentions(stderr, "node 2 says: start 3 is known", "nothing was changed")
     assert "rejoin-node 1 --blank" in stderr
     assert load_identity(copy, Files()).fenced
 

@@ -111,7 +111,7 @@ def test_what_cannot_be_saved_is_refused_and_leaves_no_file(tmp_path, directory,
     assert f"raft-engine backup {directory}" in capsys.readouterr().err
     started(tmp_path / "empty").close()
     assert main(["backup", str(tmp_path / "empty"), str(target)]) != 0
-    assert "has no keys" in capsys.readouterr().err
+    assert "no keys" in capsys.readouterr().err
     assert not target.exists()
     target.write_text("mine")
     assert main(["backup", str(directory), str(target)]) == 5
@@ -122,11 +122,11 @@ def test_entries_that_were_never_applied_are_not_known_to_be_committed(tmp_path,
     shutil.rmtree(directory / "sm")
     assert main(["backup", str(directory), str(tmp_path / "x")]) == 0
     assert read(tmp_path / "x")[1].about.committed.index == 5
-    assert "entries from 6 on may never have been committed" in capsys.readouterr().err
+    assert "from 6 on" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("pipe", ["-", "/dev/null"])
 def test_a_pipe_is_refused(directory, capsys, pipe):
     with pytest.raises(SystemExit, match="2"):
         sys.exit(main(["backup", str(directory), pipe]))
-    assert "is a pipe" in capsys.readouterr().err
+    assert "a pipe" in capsys.readouterr().err

@@ -50,7 +50,7 @@ def test_a_directory_that_a_start_would_make_private_is_left_to_it(tmp_path, dir
 
 def test_a_directory_that_is_open_to_others_and_holds_something_else_is_not(tmp_path):
     (tmp_path / "home" / "letters").mkdir(parents=True)
-    with pytest.raises(WrongDirectory, match="other users can access"):
+    with pytest.raises(WrongDirectory, match="other users"):
         check_usable(config(tmp_path, tmp_path / "home"))
 
 

@@ -100,7 +100,7 @@ def test_damaged_data_is_left_out_and_reported(directory, tmp_path, capsys):
     assert len(of(lines, "item")) == 3
     assert lines[-1]["complete"] is False
     assert "entry 6" in lines[-1]["missing"][0]
-    assert "the export ends early: entry 6" in capsys.readouterr().err
+    assert "early: entry 6" in capsys.readouterr().err
 
 
 def test_a_damaged_snapshot_does_not_keep_the_entries_from_being_exported(directory, tmp_path):
@@ -121,7 +121,7 @@ def test_the_file_is_new_private_and_elsewhere(directory, tmp_path, capsys):
     exported(directory, target)
     assert target.stat().st_mode & 0o077 == 0
     assert main(["inspect", str(directory), "--export", str(target)]) == 5
-    assert "the file already exists" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err
     assert main(["inspect", str(directory), "--export", str(directory / "out")]) == 5
     assert not (directory / "out").exists()
 

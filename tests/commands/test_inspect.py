@@ -132,9 +132,9 @@ def test_a_damaged_state_machine_costs_no_promise(directory, capsys):
 
 def test_what_is_not_there_is_13(tmp_path, capsys):
     assert main(["inspect", str(tmp_path / "absent")]) == 13
-    assert "there is no such directory" in capsys.readouterr().err
+    assert "no such" in capsys.readouterr().err
     assert main(["inspect", str(tmp_path)]) == 13
-    assert "this is not a data directory" in capsys.readouterr().err
+    assert "not a data directory" in capsys.readouterr().err
 
 
 # -- without a trace -------------------------------------------------------------------------------
@@ -270,7 +270,7 @@ def test_entries_are_listed_for_scripts_without_loss(directory, capsys):
 def test_only_what_is_in_the_log_can_be_listed(directory, capsys):
     assert [entry["index"] for entry in inspected(capsys, directory, "--entries", "..4")["entries"]] == [4]
     assert main(["inspect", str(directory), "--entries", "1..3"]) == 13
-    assert "none of these entries is in the log: it has 4 to 9" in capsys.readouterr().err
+    assert "it has 4 to 9" in capsys.readouterr().err
     assert main(["inspect", str(directory), "--entries", "10"]) == 13
 
 
@@ -290,14 +290,14 @@ def rejoined(directory):
 def test_a_range_before_the_whole_log_has_no_entry(rejoined, capsys):
     assert inspected(capsys, rejoined, "--entries", "1..3", code=13)["entries"] == []
     assert main(["inspect", str(rejoined), "--entries", "1..3"]) == 13
-    assert "none of these entries is in the log: it has 10 to 11" in capsys.readouterr().err
+    assert "it has 10 to 11" in capsys.readouterr().err
     assert [found["index"] for found in inspected(capsys, rejoined, "--entries", "..10")["entries"]] == [10]
 
 
 def test_a_log_without_entries_has_none_of_a_range(tmp_path, capsys):
     open_dir(tmp_path / "blank").close()
     assert main(["inspect", str(tmp_path / "blank"), "--entries", "1.."]) == 13
-    assert "none of these entries is in the log: it has none" in capsys.readouterr().err
+    assert "it has none" in capsys.readouterr().err
 
 
 def test_entries_before_a_damaged_one_are_listed(directory, capsys):

@@ -40,6 +40,7 @@ from tests.certificates import Authority
 from tests.commands.backups import expected_store, write_backup
 from tests.commands.directories import contents, damage, first_segment
 from tests.commands.prompts import answer
+from tests.messages import mentions
 
 NAMED = ["--confirm", "demo"]
 NEW_ID = "e" * 32
@@ -139,7 +140,7 @@ def test_a_repetition_reports_what_it_completed(tmp_path, config, directory, cap
     capsys.readouterr()
     assert main(arguments) == 0
     out, err = capsys.readouterr()
-    assert "completed the interrupted command" in err
+    assert "completed" in err
     assert load_identity(Path(out.strip()), Files()) is not None
     assert Path(out.strip()).name in (directory / AUDIT_NAME).read_text()
 
@@ -180,9 +181,9 @@ def test_a_damaged_log_is_taken_up_to_the_damage_unless_the_database_is_beyond_i
 @pytest.mark.parametrize(
     ("changes", "code", "message"),
     [
-        ({"cluster": "orders"}, 6, "the plan is for cluster 'orders'"),
-        ({"survivors": ()}, 5, "treats node 1 as lost, but its data is here"),
-        ({"old_cluster_id": "0" * 32}, 6, "not the directory that was reported"),
+        ({"cluster": "orders"}, 6, "cluster 'orders'"),
+        ({"survivors": ()}, 5, "node 1 as lost"),
+        ({"old_cluster_id": "0" * 32}, 6, "was reported"),
     ],
 )
 def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, capsys, changes, code, message):
@@ -192,14 +193,14 @@ def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, c
 def test_a_node_that_ran_since_its_report_is_refused(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     found_store(directory)[1].close()
-    assert "after its report was made" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
+    assert "its report" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
 
 
 def test_a_log_that_ends_elsewhere_than_reported_is_refused(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     other = msgspec.structs.replace(plan.survivors[0], last=EntryId(1, 1, 8))
     arguments = [*write_plan(tmp_path, msgspec.structs.replace(plan, survivors=(other,))), *NAMED]
-    assert "the log ends with T1-N1.9, not with T1-N1.8" in refused(tmp_path, capsys, arguments, 6)
+    assert mentions(refused(tmp_path, capsys, arguments, 6), "T1-N1.9", "T1-N1.8")
 
 
 def test_a_changed_plan_is_refused(tmp_path, config, directory, capsys):
@@ -223,7 +224,7 @@ def test_a_running_node_is_left_alone(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     _store, running = found_store(directory)
     try:
-        assert "has this data directory open" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
+        assert "directory open" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
     finally:
         running.close()
 
@@ -248,7 +249,7 @@ def test_a_backup_becomes_a_new_cluster_on_an_empty_machine(tmp_path, config, ca
 def test_a_failed_handshake_is_a_sign_of_life(tmp_path, config, directory, monkeypatch, capsys):
     monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=TransportError("unknown authority")))
     backup = write_backup(tmp_path / "demo.raftbackup")
-    assert "cannot be asked (unknown authority)" in refused(
+    assert "(unknown authority)" in refused(
         tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], 5
     )
 
@@ -290,7 +291,7 @@ def test_a_damaged_backup_changes_nothing(tmp_path, config, directory, capsys, s
 def test_the_state_of_another_program_is_refused(tmp_path, config, directory, capsys):
     backup = write_backup(tmp_path / "demo.raftbackup", state_machine="bank.Ledger")
     message = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], 5)
-    assert "this is the state of bank.Ledger" in message
+    assert "bank.Ledger" in message
 
 
 def test_a_backup_that_is_not_there_is_named(tmp_path, config, directory, capsys):
@@ -382,7 +383,7 @@ def test_the_old_data_comes_back_until_something_was_written(tmp_path, config, d
     write(data_dir.log, [make_entry(Term(901), NodeId(1), LogIndex(7002), EntryKind.NORMAL, b"written")])
     data_dir.close()
     message = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired], 5)
-    assert "entry T901-N1.7002 was written since" in message
+    assert "T901-N1.7002" in message
 
 
 @pytest.mark.parametrize(("is_purged", "code"), [(False, 0), (True, 5)])

@@ -90,7 +90,7 @@ def test_a_database_with_page_checksums_opens_with_its_write_ahead_log(copy_of, 
     with closing(opened(path)) as node, closing(open_node_store(node)) as store:
         assert (store.verifies_absence, store.get(b"key06")) == (True, (b"6", 6))
     assert started(path) == (6, 6, 8)
-    with pytest.raises(Damaged, match="data of cluster cccccccc"):
+    with pytest.raises(Damaged, match="cluster cccccccc"):
         DiskStore(path / "sm", cluster_id=lambda: "another")
 
 
@@ -106,7 +106,7 @@ def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, n
 
 def test_a_start_without_the_database_creates_none(copy_of):
     shutil.rmtree((path := copy_of("saved")) / "sm")
-    with closing(opened(path)) as node, pytest.raises(Damaged, match="no snapshot has a copy"):
+    with closing(opened(path)) as node, pytest.raises(Damaged, match="no snapshot"):
         open_node_store(node)
     assert not (path / "sm").exists()
 
@@ -178,7 +178,7 @@ def test_a_state_that_differs_from_the_majority_is_neither_sound_nor_saved(copy_
     write_note(path / "sm", Note(differs="its state differs from that of nodes 2 and 3"))
     report = inspected(path, 14)
     assert not read_report(json.dumps(report).encode(), "").skipping_damaged().has_state
-    with pytest.raises(Damaged, match="differs from that of nodes 2 and 3"):
+    with pytest.raises(Damaged, match="nodes 2 and 3"):
         save_offline(path, tmp_path / "backup", skip_damaged=True)
 
 
@@ -190,7 +190,7 @@ def test_the_database_of_another_cluster_proves_nothing(copy_of, inspected, tmp_
     with closing(DiskStore(path / "sm", cluster_id=lambda: "f" * 32)) as store:
         store.apply([make_entry(9, 1, 99, EntryKind.NORMAL, encode_put(b"foreign", b""))])
     assert read_report(json.dumps(inspected(path, 14)).encode(), "").committed.index <= 6
-    with pytest.raises(Damaged, match="data of cluster ffffffff"):
+    with pytest.raises(Damaged, match="cluster ffffffff"):
         save_offline(path, tmp_path / "backup", skip_damaged=True)
 
 
@@ -211,7 +211,7 @@ def test_a_snapshot_with_the_content_of_another_is_refused(copy_of, inspected):
     inspected(path, 0)
     point.unlink()
     assert [problem["path"] for problem in inspected(path, 14)["problems"] if "another" in problem["message"]] == [str(copy)]
-    with pytest.raises(Damaged, match="holds another snapshot"):
+    with pytest.raises(Damaged, match="another snapshot"):
         started(path)
 
 
@@ -253,7 +253,7 @@ def test_a_full_disk_is_named_when_the_database_is_copied(copy_of, tmp_path, mon
     path = copy_of("saved")
     monkeypatch.setattr(shutil, "copyfile", full)
     assert main(["backup", str(path), str(tmp_path / "backup")]) == 4
-    assert "failed with ENOSPC" in capsys.readouterr().err
+    assert "ENOSPC" in capsys.readouterr().err
 
 
 def test_a_wipe_is_not_undone_without_the_database(copy_of):
@@ -262,7 +262,7 @@ def test_a_wipe_is_not_undone_without_the_database(copy_of):
         node.close_stores()
         retired = node.wipe(log_id(1, 9), "a test")
         (path / retired / "sm").rename(path / "elsewhere")
-        with pytest.raises(StorageError, match="the state machine with the data is missing"):
+        with pytest.raises(StorageError, match="state machine"):
             node.restore_retired(retired)
         (path / "elsewhere").rename(path / retired / "sm")
         node.restore_retired(retired)

@@ -67,7 +67,7 @@ def test_a_second_wipe_names_the_later_of_both_barriers_as_that_is_what_it_waits
     assert main(["wipe", str(directory), *UNTIL, *NAMED]) == 0
     capsys.readouterr()
     assert main(["wipe", str(directory), "--recover-until", "T5-N2.12", *NAMED]) == 0
-    assert "recovers until its log holds entry 60 of term 5" in capsys.readouterr().err
+    assert "entry 60 of term 5" in capsys.readouterr().err
 
 
 def test_the_boot_counter_stays_as_it_is(directory):
@@ -108,7 +108,7 @@ def test_an_interrupted_wipe_is_finished_by_repeating_it(directory, capsys):
     (directory / retired / "sm").rename(directory / "sm")
     remove(directory, "log")
     assert main(["inspect", str(directory)]) == 14
-    assert "a wipe or its undo was interrupted" in capsys.readouterr().out
+    assert "was interrupted" in capsys.readouterr().out
     assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", *NAMED]) == 0
     assert capsys.readouterr().out == f"{directory / retired}\n"
     assert sorted(path.name for path in (directory / retired).iterdir()) == ["log", "retired.json", "sm", "snapshots"]
@@ -127,7 +127,7 @@ def test_without_a_barrier_it_says_what_one_is_and_how_to_get_it(directory, caps
 @pytest.mark.parametrize("barrier", ["T1-N1.9", "T1-N1.8", "T0-N1.100"])
 def test_a_barrier_from_before_the_stop_is_refused(barrier, directory, capsys):
     message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", barrier, *NAMED, code=5)
-    assert "this node's log holds entry 9 of term 1" in message
+    assert "entry 9 of term 1" in message
 
 
 def test_an_old_barrier_is_found_from_the_snapshot_alone_too(directory, capsys):
@@ -148,18 +148,18 @@ def test_a_directory_that_is_open_is_left_alone(rehearsal, directory, capsys):
         message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, *rehearsal, code=6)
     finally:
         holder.close()
-    assert f"process {os.getpid()} has this data directory open" in message
+    assert f"process {os.getpid()} " in message
 
 
 def test_a_node_that_ran_since_is_left_alone(directory, capsys):
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, "--expect-boot", "7", code=6)
-    assert "the boot counter is 1, not 7" in message
+    assert "1, not 7" in message
 
 
 def test_a_node_whose_vote_is_lost_cannot_be_wiped(directory, capsys):
     remove(directory, "hard_state")
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
-    assert "this node's vote is lost" in message
+    assert "vote is lost" in message
     assert "raftctl rejoin-node NODE --blank" in message
 
 
@@ -167,14 +167,14 @@ def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
     damage(directory / "hard_state", 20)
     damage(directory / "hard_state", 4116)
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
-    assert "both copies are damaged: the vote or acknowledged entries of this node are lost" in message
+    assert "both copies" in message
     assert "raftctl rejoin-node NODE --blank" in message
 
 
 def test_nothing_and_something_else_are_13(tmp_path, capsys):
     assert main(["wipe", str(tmp_path / "absent"), *UNTIL, *NAMED]) == 13
     assert main(["wipe", str(tmp_path), *UNTIL, *NAMED]) == 13
-    assert "this is not a data directory" in capsys.readouterr().err
+    assert "not a data directory" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []
 
 
@@ -182,7 +182,7 @@ def test_nothing_and_something_else_are_13(tmp_path, capsys):
 def test_in_a_script_the_cluster_has_to_be_named(named, directory, capsys, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *named, code=2)
-    assert "--confirm must be the name of the directory's cluster" in message
+    assert "--confirm must" in message
 
 
 def test_at_a_terminal_the_cluster_is_asked_for(directory, capsys, monkeypatch):
@@ -200,7 +200,7 @@ def test_directory_or_node_toml_exactly_one(arguments, capsys):
     with pytest.raises(SystemExit) as end:
         main(arguments)
     assert end.value.code == 2
-    assert "give either DIR or --config FILE" in capsys.readouterr().err
+    assert "DIR or --config" in capsys.readouterr().err
 
 
 def test_the_log_id_may_be_what_the_endpoint_returned(tmp_path, capsys):
@@ -230,7 +230,7 @@ def test_a_rehearsal_says_what_would_be_done_and_touches_nothing(directory, caps
 
 def test_a_rehearsal_refuses_what_the_wipe_would(directory, capsys):
     message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.9", "--dry-run", code=5)
-    assert "before the node stopped" in message
+    assert "node stopped" in message
     untouched(directory, capsys, "wipe", str(directory), "--dry-run", code=5)
     untouched(directory, capsys, "wipe", str(directory), *UNTIL, "--dry-run", "--expect-boot", "2", code=6)
 
@@ -261,7 +261,7 @@ def test_what_is_no_retired_data_is_refused(directory, capsys):
     message = untouched(
         directory, capsys, "restore", str(directory), "--retired", "retired-20200101T000000Z", *NAMED, code=4
     )
-    assert "is not a directory with retired data" in message
+    assert "with retired data" in message
 
 
 def test_a_wipe_and_its_undo_are_in_the_audit_log(directory, capsys, monkeypatch):

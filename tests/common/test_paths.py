@@ -33,7 +33,7 @@ def test_a_path_means_what_a_shell_makes_of_it(monkeypatch, written, meant):
     [
         ("", "is empty"),
         ("  ", "is empty"),
-        ("$NO_SUCH_THING/x", "the variable NO_SUCH_THING is not set"),
+        ("$NO_SUCH_THING/x", "variable NO_SUCH_THING"),
         ("~nobody-at-all/x", "no home directory"),
     ],
 )

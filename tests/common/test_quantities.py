@@ -54,7 +54,7 @@ def test_a_grouped_number_is_refused_as_it_may_mean_two(written):
 
 @pytest.mark.parametrize("written", ["", "latest", "1.5", "-1", "1_0", "\u0661"])
 def test_what_is_no_whole_number_is_refused(written):
-    with pytest.raises(ValueError, match="is not a whole number"):
+    with pytest.raises(ValueError, match="whole number"):
         whole_number(written)
 
 

@@ -32,7 +32,7 @@ def test_it_may_be_formatted_anew_but_not_changed():
 
 def test_a_later_format_is_named_as_such():
     document = json.loads(encode_plan(PLAN)) | {"format": 9}
-    with pytest.raises(UnreadablePlanError, match="format 9, but this program reads format 1"):
+    with pytest.raises(UnreadablePlanError, match=r"format 9\b.*format 1\b"):
         decode_plan(json.dumps(document).encode())
 
 

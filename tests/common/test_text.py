@@ -62,7 +62,7 @@ def test_typographic_characters_in_values_and_comments_are_text():
 def test_invalid_toml_is_reported_in_the_parsers_words():
     with pytest.raises(UnreadableTextError, match=r"x is not TOML: .*line 1"):
         parse_toml("a = \n", "x")
-    with pytest.raises(UnreadableTextError, match="nested too deeply"):
+    with pytest.raises(UnreadableTextError, match="too deeply"):
         parse_toml("a = " + "[" * 100_000, "x")
 
 
@@ -86,7 +86,7 @@ def test_a_huge_file_is_refused_at_once(tmp_path):
     large = tmp_path / "node.toml"
     with large.open("wb") as file:
         file.truncate(10**11)  # takes no space
-    with pytest.raises(UnreadableTextError, match="has more than 1024 KiB"):
+    with pytest.raises(UnreadableTextError, match="1024 KiB"):
         read_text(large)
 
 

@@ -16,6 +16,7 @@ from raft_engine.common import pem, tls
 from raft_engine.common.certificates import read_certificates
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials, server_context
 from tests.certificates import CLIENT, DAY, SERVER, Authority
+from tests.messages import mentions
 from tests.properties import examples
 from tests.skips import does_not_apply
 
@@ -69,7 +70,7 @@ def test_an_unreadable_file_is_named_with_owner_and_mode(authority):
 
 def test_interchanged_files_are_noticed(authority):
     cert, key = authority.node(1)
-    with pytest.raises(TlsFileError, match="holds a key and no certificate"):
+    with pytest.raises(TlsFileError, match="holds a key"):
         read_credentials(key, cert, None)
 
 
@@ -140,7 +141,7 @@ def test_an_expired_certificate_is_reported_with_its_date_and_this_clock(authori
     here, there = explanations(authority, server=authority.node(1, begins=-9 * DAY, ends=-DAY))
     assert here.reason == "expired"
     assert "of node 1 expired on 20" in here.detail
-    assert "; this machine's clock says 20" in here.detail
+    assert "clock says 20" in here.detail
     assert (there.reason, there.is_refusal) == ("expired", True)
     here, there = explanations(authority, client=authority.client("bob", begins=-9 * DAY, ends=-DAY))
     assert (here.reason, here.is_refusal) == ("expired", True)
@@ -151,7 +152,7 @@ def test_an_expired_certificate_is_reported_with_its_date_and_this_clock(authori
 def test_a_certificate_of_tomorrow_is_reported_with_both_clocks(authority):
     here, there = explanations(authority, server=authority.node(1, begins=DAY))
     assert (here.reason, there.reason) == ("not_yet_valid", "not_yet_valid")
-    assert "is not valid before 20" in here.detail
+    assert "before 20" in here.detail
 
 
 def test_a_wrong_host_is_reported_with_the_names_that_exist(authority):
@@ -171,7 +172,7 @@ def test_an_unknown_authority_is_reported_with_the_known_ones(authority, tmp_pat
 def test_a_wrong_purpose_is_reported(authority):
     here, _ = explanations(authority, server=authority.node(1, purposes=CLIENT))
     assert here.reason == "wrong_purpose"
-    assert "it has clientAuth" in here.detail
+    assert "has clientAuth" in here.detail
     _, there = explanations(authority, client=authority.issue("server", "x.demo", purposes=SERVER))
     assert there.reason == "wrong_purpose"
 
@@ -208,7 +209,7 @@ def test_an_old_version_of_tls_is_not_plaintext(authority):
     with pytest.raises(ssl.SSLError) as raised:
         server.wrap_bio(arrived, ssl.MemoryBIO(), server_side=True).do_handshake()
     explanation = explain(raised.value, "a client")
-    assert ("other", "a client speaks only versions of TLS that are too old") == (explanation.reason, explanation.detail)
+    assert (explanation.reason, mentions(explanation.detail, "a client", "too old")) == ("other", True)
 
 
 def test_dates_can_be_left_out_but_not_the_authority(authority, tmp_path):

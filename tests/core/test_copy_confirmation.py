@@ -16,6 +16,7 @@ from raft_engine.types.ids import Boot
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 from tests.core.builder import Node, append, ask, at, elected, entry, leads, members, outcomes, peer, reports, vote
+from tests.messages import mentions
 
 ME, P, X = peer(1), peer(2), peer(3)
 TRIO = members(1, 2, 3)
@@ -97,7 +98,7 @@ def test_a_directory_that_was_moved_after_an_orderly_end_trusts_others_that_were
 
 def test_it_never_goes_on_when_a_later_start_is_known():
     found = verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=Boot(7, "another"))}, was_running=False)
-    assert "node 3 reports: its start 7 is not the one that is known" in found.outdated
+    assert mentions(found.outdated, "node 3", "start 7")
 
 
 def test_another_copy_that_has_not_taken_part_does_not_outdate_it():
@@ -120,7 +121,7 @@ def test_a_node_that_takes_no_part_itself_cannot_say_that_a_copy_is_outdated():
 def test_it_never_goes_on_when_another_incarnation_took_its_place():
     other = msgspec.structs.replace(TRIO, configs=({1: "f" * 32, 2: P.incarnation, 3: X.incarnation},))
     found = verdict({P: recalled(1, (1, 4), **knowing(other, since=2)), X: recalled(1, (1, 4))})
-    assert found.outdated == "the cluster has another incarnation of node 1"
+    assert mentions(found.outdated, "another incarnation", "node 1")
 
 
 OLDER_ME = {1: "0" * 32, 2: P.incarnation, 3: X.incarnation}

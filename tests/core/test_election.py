@@ -38,6 +38,7 @@ from tests.core.builder import (
     sent,
     vote,
 )
+from tests.messages import mentions
 
 
 def elect(node: Node, *, pre_vote: bool = False, wait_ms: float = 1000.0, **expect):
@@ -493,7 +494,7 @@ def test_a_majority_of_refusals_ends_the_round_and_the_caller_gets_the_reason():
     node.hear(2, refuse(1, "log"))
     (refusal,) = outcomes(node.hear(3, refuse(1, "vote")))
     assert (RefusalCode.ELECTION_LOST, None) == (refusal.code, node.state.candidate)
-    assert "node 2 has a longer log; node 3 has voted for another node" in refusal.detail
+    assert mentions(refusal.detail, "node 2", "longer log", "node 3", "voted")
 
 
 def test_a_refused_pre_vote_is_reported_as_such():

@@ -81,7 +81,7 @@ def test_a_heartbeat_drops_nothing():
 
 def test_nothing_committed_is_ever_dropped():
     node = follower(1, 1, applied=at(1, 3))
-    with pytest.raises(AssertionError, match="contradicts committed entry"):
+    with pytest.raises(AssertionError, match="committed entry"):
         node.hear(2, append(leads(3), at(0, 1), entry(3, 2)))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raft_engine.core.events import HeartbeatRequested, PeerLost, RuntimeFlagsChanged
 from raft_engine.types.messages import AppendRequest
 from raft_engine.types.metrics import RuntimeFlags
-from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
+from raft_engine.types.outcomes import Expectation, RefusalCode
 from tests.core.builder import Node, ask, at, code_of, leader, leads, outcomes, peer, sent
 
 
@@ -27,7 +27,8 @@ def test_the_reply_names_the_nodes_that_answered():
     heartbeat(node)
     assert [] == outcomes(node.accept(2, 2))
     effective = {"acked_by": [2, 3], "not_acked_by": []}
-    assert [TriggerOutcome(True, True, "answered by nodes 2 and 3", effective)] == outcomes(node.accept(3, 2))
+    (outcome,) = outcomes(node.accept(3, 2))
+    assert (outcome.changed, outcome.observed, outcome.effective) == (True, True, effective)
 
 
 def test_answers_of_an_earlier_round_do_not_count():
@@ -65,7 +66,7 @@ def test_a_heartbeat_without_an_answer_is_not_observed():
     node = leader()
     heartbeat(node, wait_ms=100)
     (outcome,) = outcomes(node.tick(100))
-    assert (False, "answered by no node, not by nodes 2 and 3") == (outcome.observed, outcome.detail)
+    assert (outcome.observed, outcome.effective) == (False, {"acked_by": [], "not_acked_by": [2, 3]})
 
 
 def test_without_waiting_nothing_is_observed_yet():

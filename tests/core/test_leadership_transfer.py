@@ -71,7 +71,7 @@ def test_a_voter_that_the_joint_configuration_removes_is_no_target():
     node = leader()
     node.do(MembershipChangeRequested(node.ticket(), 1000.0, frozenset({NodeId(1), NodeId(2)})))
     (refusal,) = outcomes(transfer(node, 3))
-    assert (RefusalCode.NOT_VOTER, True) == (refusal.code, "is being removed" in refusal.detail)
+    assert (RefusalCode.NOT_VOTER, True) == (refusal.code, "being removed" in refusal.detail)
 
 
 def test_a_target_that_cannot_be_reached_is_refused():

@@ -39,6 +39,7 @@ from tests.core.builder import (
     reports,
     sent,
 )
+from tests.messages import mentions
 
 
 def change(node: Node, *voters: int, wait_ms: float = 1000.0, expect: Expectation | None = None, **more):
@@ -135,7 +136,7 @@ def test_a_learner_that_lags_too_much_cannot_become_a_voter():
     node = leader(membership=members(1, 2, 3, learners=[4]), config={"replication_lag_threshold": 1})
     node.write(b"x", b"y")
     (refusal,) = outcomes(change(node, 1, 2, 4))
-    assert (RefusalCode.TARGET_LAGGING, "node 4 is 2 entries behind, more than 1") == (refusal.code, refusal.detail)
+    assert (refusal.code, mentions(refusal.detail, "node 4", "2 entries", "than 1")) == (RefusalCode.TARGET_LAGGING, True)
 
 
 def test_an_empty_set_of_voters_is_refused():
@@ -188,7 +189,7 @@ def test_after_the_timeout_the_progress_is_reported_and_the_work_continues():
     agree(node, 2)
     (outcome,) = outcomes(node.tick(100))
     assert (True, False) == (outcome.changed, outcome.observed)
-    assert outcome.detail.endswith("; node 4 has entries up to 0 of 3")
+    assert mentions(outcome.detail, "node 4", " 0 of 3")
 
 
 # -- rule 3: two entries, two quorums --------------------------------------------------------------

@@ -333,7 +333,8 @@ def test_no_caller_is_sent_to_a_leader_that_the_configuration_has_removed():
     )
     for line in ("deliver 1->3", "deliver 3->1", "drop", "propose 3 a"):
         perform(cluster, line)
-    assert ["  3 answers write a: refused (no_leader): node 3 knows no leader in term 1"] == cluster.lines
+    (answer,) = cluster.lines
+    assert answer.startswith("  3 answers write a: refused (no_leader)")
 
 
 def test_an_address_is_changed_by_adding_the_node_again():

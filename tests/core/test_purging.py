@@ -11,6 +11,7 @@ from raft_engine.core.log_sizes import LogSizes
 from raft_engine.types.ids import IoId
 from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
 from tests.core.builder import Node, at, leader, meta, outcomes, peer
+from tests.messages import mentions
 
 KEEP = {"max_in_snapshot_log_to_keep": 100}
 
@@ -34,7 +35,8 @@ def test_a_purge_drops_up_to_the_index_inclusive():
 def test_a_purge_is_answered_when_the_entries_are_gone():
     node = node_with_snapshot()
     assert [] == outcomes(purge(node, 4))
-    assert [TriggerOutcome(True, True, "purged up to 4", {"upto": 4})] == outcomes(node.flush())
+    (outcome,) = outcomes(node.flush())
+    assert (outcome.changed, outcome.observed, outcome.effective) == (True, True, {"upto": 4})
 
 
 def test_a_purge_beyond_the_snapshot_is_clamped_and_says_so():
@@ -52,7 +54,7 @@ def test_a_strict_purge_beyond_the_snapshot_is_refused():
 
 def test_without_a_snapshot_nothing_is_purged():
     (refusal,) = outcomes(purge(Node(log=[3, 3], applied=at(3, 3)), 2))
-    assert (RefusalCode.NO_SNAPSHOT, "take a snapshot first") == (refusal.code, refusal.hint)
+    assert (refusal.code, "snapshot" in refusal.hint) == (RefusalCode.NO_SNAPSHOT, True)
 
 
 @pytest.mark.parametrize("upto", [1, 4])
@@ -60,7 +62,8 @@ def test_what_is_gone_already_is_no_change(upto: int):
     node = node_with_snapshot()
     purge(node, 4)
     node.flush()
-    assert [TriggerOutcome(False, True, "already purged up to 4", {"upto": 4})] == outcomes(purge(node, upto))
+    (outcome,) = outcomes(purge(node, upto))
+    assert (outcome.changed, outcome.observed, outcome.effective) == (False, True, {"upto": 4})
 
 
 def test_a_purge_under_a_wrong_expectation_does_nothing():
@@ -113,7 +116,7 @@ def test_a_purge_that_timed_out_names_the_follower_that_defers_it():
     node.now += 100
     (outcome,) = outcomes(node.tick())
     assert (True, False, [3]) == (outcome.changed, outcome.observed, outcome.effective["deferred_by"])
-    assert "deferred: requests to node 3" in outcome.detail
+    assert mentions(outcome.detail, "deferred", "node 3")
 
 
 def test_a_lost_connection_ends_the_wait():

@@ -363,7 +363,7 @@ def test_an_unconfirmed_read_ends_with_its_timeout():
     node = leader()
     read(node, wait_ms=200)
     (refusal,) = outcomes(node.tick(200))
-    assert (RefusalCode.TIMED_OUT, True) == (refusal.code, "no quorum has confirmed" in refusal.detail)
+    assert (refusal.code, "got" in refusal.extra) == (RefusalCode.TIMED_OUT, True)
 
 
 def test_an_unconfirmed_read_names_the_nodes_that_answered_its_round():

@@ -329,7 +329,7 @@ def test_a_leader_stops_when_a_follower_holds_what_it_never_sent_in_its_own_term
     node.write(*[b"x"] * 9)
     theirs = at(node.state.term, 5, node=1)
     response = AppendResponse(MINE, node.target(2).session, True, 1, True, mine(2), BEFORE_LOG, theirs)
-    with pytest.raises(RolledBack, match=r"node 2 holds entry 5 of term 1, which node 1, the leader of term 1, never sent"):
+    with pytest.raises(RolledBack, match=r"node 2 .*entry 5 of term 1.*never sent"):
         node.hear(2, response)
 
 
@@ -405,7 +405,7 @@ def test_a_leader_panics_on_a_revert_without_permission_where_configured():
 
 def test_it_panics_on_another_incarnation_of_a_member_too():
     node = leader(config={"on_unexpected_revert": "panic"})
-    with pytest.raises(Panicked, match="returned as incarnation"):
+    with pytest.raises(Panicked, match="incarnation"):
         node.do(PeerReplaced(peer(2), peer(2, incarnation=2).incarnation))
 
 

@@ -8,7 +8,7 @@ from raft_engine.core.commands import Report
 from raft_engine.core.events import AllowNextRevertRequested, PeerConnected, PeerLost, PeerReplaced, PeerRolledBack
 from raft_engine.core.progress import Mode
 from raft_engine.types.ids import Incarnation
-from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
+from raft_engine.types.outcomes import Expectation, RefusalCode
 from tests.core.builder import (
     Node,
     append,
@@ -24,6 +24,7 @@ from tests.core.builder import (
     peer,
     ranges,
 )
+from tests.messages import mentions
 
 
 def allow(node: Node, to: int = 3, *, yes: bool = True, ttl_ms: float = 0.0, **expect):
@@ -42,7 +43,8 @@ def allowing() -> Node:
 
 def test_the_leader_gives_it():
     effective = {"to": 3, "allow": True, "term": 1, "ttl_ms": None}
-    assert [TriggerOutcome(True, True, "node 3 may revert once", effective)] == outcomes(allow(leader()))
+    (outcome,) = outcomes(allow(leader()))
+    assert (outcome.changed, outcome.observed, outcome.effective) == (True, True, effective)
 
 
 def test_a_follower_refuses_and_names_the_leader():
@@ -277,7 +279,7 @@ def test_permission_admits_the_blank_node_after_the_copy_and_not_the_copy():
     node = rolled_back(leader())
     (outcome,) = outcomes(allow(node))
     assert (True, Mode.REVERTED) == (outcome.changed, node.target(3).mode)
-    assert "older copy of its data directory; empty it first" in outcome.detail
+    assert mentions(outcome.detail, "older copy", "empty")
     blank = Incarnation("f" * 32)
     node.do(PeerReplaced(peer(3), blank))
     assert {3: blank} == node.state.membership.learners

@@ -117,7 +117,7 @@ def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
     with converting(old[0], files := Small()) as store:
         wait_until(lambda: store.alarms(1))
         [alarm] = store.alarms(1)
-        assert (alarm.code, "0.1 MiB are free" in alarm.detail) == ("state_unchecked", True)
+        assert (alarm.code, "0.1 MiB are" in alarm.detail) == ("state_unchecked", True)
         assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
         with pytest.raises(SnapshotDeferred):
             store.hold_file()

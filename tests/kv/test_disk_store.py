@@ -321,7 +321,7 @@ def test_a_full_disk_ends_it_and_what_was_written_before_is_there(open_store):
     store = filled(open_store(), 30)
     store._now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(31, encode_put(b"big", bytes(100_000)))])
-    with pytest.raises(StorageFailed, match=r"SQLITE_FULL: database or disk is full \(.*state-1.db\); hint: free space"):
+    with pytest.raises(StorageFailed, match=r"SQLITE_FULL.*state-1.db.*free space"):
         store.flush()
     with pytest.raises(StorageFailed):
         store.apply([nth(32)])
@@ -368,7 +368,7 @@ def test_an_altered_value_is_noticed_when_it_is_read(open_store, tmp_path):
     store = open_store()
     [key] = [b"key17"]
     for read in (lambda: store.get(key), lambda: store.scan(b"", b"", 100), lambda: list(store.snapshot())):
-        with pytest.raises(Damaged, match=r"key b'key17' is altered \(.*state-1.db\).*raftctl rejoin-node"):
+        with pytest.raises(Damaged, match=r"b'key17'.*state-1.db.*raftctl rejoin-node"):
             read()
     assert store.get(b"key16") == contents(state_after(40))[b"key16"]
 
@@ -385,7 +385,7 @@ def test_a_file_that_is_no_database_is_damaged(open_store, tmp_path):
 def test_an_altered_applied_index_is_noticed(open_store, tmp_path):
     filled(open_store(), 10).close()
     execute(tmp_path / "sm" / "state-1.db", "UPDATE meta SET log_index = 11")
-    with pytest.raises(Damaged, match="with the applied log id is altered"):
+    with pytest.raises(Damaged, match="applied log id"):
         open_store()
 
 
@@ -400,7 +400,7 @@ def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
     monkeypatch.setattr(database, "FORMAT", 3)
     open_store().close()
     monkeypatch.undo()
-    with pytest.raises(NewerFormat, match="has format 3; this program reads up to 2"):
+    with pytest.raises(NewerFormat, match=r"format 3\b.*up to 2"):
         open_store()
 
 

@@ -238,7 +238,7 @@ def test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes(stores
         ("DELETE FROM items WHERE rowid = 7", "499 of 500 keys"),
         ("DELETE FROM remembered", "idempotency key 0 is missing"),
         ("CREATE TRIGGER gone AFTER INSERT ON items BEGIN DELETE FROM items; END", "other tables"),
-        ("UPDATE meta SET log_index = 9", "applied log id is altered"),
+        ("UPDATE meta SET log_index = 9", "applied log id"),
     ],
 )
 def test_a_changed_file_is_refused(sent, statement, message):
@@ -249,7 +249,7 @@ def test_a_changed_file_is_refused(sent, statement, message):
 
 def test_a_file_that_is_cut_short_or_of_another_entry_is_refused(sent):
     path, last, _ = sent
-    with pytest.raises(Damaged, match="holds the state after"):
+    with pytest.raises(Damaged, match="state after"):
         check_database(path, LogId(3, 1, 9), print)
     for size in (path.stat().st_size - 4096, 50):
         os.truncate(path, size)

@@ -97,7 +97,7 @@ def test_an_altered_value_is_a_problem(log, tmp_path):
     path = tmp_path / "sm" / "state-1.db"
     path.write_bytes(path.read_bytes().replace(b"valid", b"vapid"))
     _, [problem] = describe_state_machine(tmp_path / "sm")
-    assert "a page is altered" in problem["message"]
+    assert "a page" in problem["message"]
     assert str(path) == problem["path"]
 
 

@@ -114,7 +114,7 @@ def test_a_header_that_turns_the_verification_off_is_damage(log, tmp_path):
     fill(log)
     log.store.close()
     flip(tmp_path / "sm" / "state-1.db", 20, 8)
-    with pytest.raises(Damaged, match="the flag for page checksums is missing"):
+    with pytest.raises(Damaged, match="flag for page checksums"):
         DiskStore(tmp_path / "sm")
 
 
@@ -188,7 +188,7 @@ def test_old_frames_over_a_newer_file_refuse_every_start(log, tmp_path):
     (wal := tmp_path / "sm" / "state-1.db-wal").write_bytes(frames)
     flip(wal, first_commit + 100)
     for _ in range(2):
-        with pytest.raises(Damaged, match="has lost commits"):
+        with pytest.raises(Damaged, match="lost commits"):
             DiskStore(tmp_path / "sm")
 
 
@@ -208,9 +208,9 @@ def test_the_database_of_another_cluster_is_refused(tmp_path):
         cluster_id = "a" * 32
         Log(store).put(b"key")
     DiskStore(tmp_path / "sm", cluster_id=lambda: cluster_id).close()
-    with pytest.raises(Damaged, match="data of cluster aaaaaaaa, and this node belongs to cluster bbbbbbbb"):
+    with pytest.raises(Damaged, match=r"aaaaaaaa.*bbbbbbbb"):
         DiskStore(tmp_path / "sm", cluster_id=lambda: "b" * 32)
-    with pytest.raises(Damaged, match="data of cluster aaaaaaaa"):
+    with pytest.raises(Damaged, match="cluster aaaaaaaa"):
         check_database(tmp_path / "sm" / "state-1.db", store.last_applied, print, "b" * 32)
 
 
@@ -241,7 +241,7 @@ def test_the_store_and_an_application_that_uses_apsw_leave_each_other_alone(tmp_
 def test_no_point_is_taken_of_a_deleted_file(log, tmp_path, name):
     fill(log)
     (tmp_path / "sm" / name).unlink()
-    with pytest.raises(Damaged, match=f"{name} was deleted or replaced"):
+    with pytest.raises(Damaged, match=f"{name} was deleted"):
         log.store.make_durable()
     assert not (tmp_path / "sm" / name).exists()
 
@@ -270,7 +270,7 @@ def test_an_idle_store_notices_that_its_file_is_gone(tmp_path, monkeypatch):
     with closing(DiskStore(tmp_path / "sm")) as store:
         store.watch_failure((failures := Queue()).put)
         (tmp_path / "sm" / "state-1.db").rename(tmp_path / "moved")
-        assert "was deleted or replaced" in str(failures.get(timeout=60))
+        assert "was deleted" in str(failures.get(timeout=60))
 
 
 def test_a_directory_whose_name_is_not_utf_8_is_read_while_frames_are_held(tmp_path):

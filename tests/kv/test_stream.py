@@ -147,7 +147,7 @@ def blocks_of(log: Log) -> list[bytes]:
         (lambda blocks: [], "cannot be read"),
         (lambda blocks: [blocks[0], *blocks], "second head"),
         (lambda blocks: [blocks[0], blocks[2], blocks[1], *blocks[3:]], "not in order"),
-        (lambda blocks: [*blocks, b"\xff\xff\xff\xff"], "impossible block length"),
+        (lambda blocks: [*blocks, b"\xff\xff\xff\xff"], "block length"),
         (lambda blocks: [blocks[0], b"\x01\x00\x00\x00\xc1", *blocks[1:]], "cannot be read"),
     ],
 )

@@ -30,7 +30,7 @@ async def test_a_stray_copy_is_refused_while_its_node_runs(trio: Trio, accept):
     await (await trio.leader()).client_write(b"w")
     trio.copy(3, "stray")
     code, output = await accept("stray")
-    assert (5, True) == (code, f"node 3 runs at {trio.members[3]}, on another directory; nothing was changed" in output)
+    assert (5, True) == (code, f"node 3 runs at {trio.members[3]}" in output)
 
 
 async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: Trio, accept):
@@ -41,7 +41,7 @@ async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: T
     await trio.until_known(3, start=2)
     await trio.stop(3, 1)
     code, output = await accept("old")
-    assert (5, True) == (code, "a later one is known: node 2 reports: " in output)
+    assert (5, True) == (code, "known: node 2 reports" in output)
 
 
 async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio, accept):

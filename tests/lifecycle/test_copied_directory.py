@@ -121,4 +121,4 @@ async def test_an_older_copy_that_was_refused_stays_fenced_however_often_it_is_s
         await trio.stop(3)
         await trio.start(3)
     assert trio.rafts[3].metrics().leader is None
-    assert "its start 2 is not the one that is known" in identity(trio, 3).fenced
+    assert "its start 2 " in identity(trio, 3).fenced

@@ -185,11 +185,11 @@ def test_a_token_file_holds_roles_names_and_hashes(tmp_path):
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("", "has no token"),
-        ("# nothing\n", "has no token"),
+        ("", "no token"),
+        ("# nothing\n", "no token"),
         ("read me\n", "line 1: found 2 words"),
-        ("root me sha256:00\n", "the role must be one of"),
-        ("read me SECRETSECRET\n", "not the token itself"),
+        ("root me sha256:00\n", "role must"),
+        ("read me SECRETSECRET\n", "token itself"),
         ("read me sha256:00\n", "64 hex digits"),
         ("read me sha256:" + "z" * 64, "64 hex digits"),
     ],

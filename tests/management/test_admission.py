@@ -50,8 +50,9 @@ def test_the_node_keeps_descriptors_for_itself(descriptors, clients):
 def test_as_many_clients_are_admitted_as_there_are_descriptors_for():
     clients = [FakeClient() for _ in range(639)]
     admit(clients, FakeClient())
-    with pytest.raises(ProblemError, match="640 connections are open, and all are in use"):
+    with pytest.raises(ProblemError, match="640 connections") as caught:
         admit(clients, FakeClient())
+    assert caught.value.code == "too_many_connections"
 
 
 def test_what_else_the_process_has_open_counts_too():

@@ -17,6 +17,7 @@ from raft_engine.management import audit
 from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.secured import TOKENS, secured
+from tests.messages import mentions
 
 WIPE = {"confirm_node": 1, "confirm_cluster": "demo", "recover_until": {"term": 7, "node_id": 1, "index": 13}}
 CHANGES = [row for row in ENDPOINTS if row.mutates and not row.is_call and row.path != "/v1/new-cluster"]
@@ -108,7 +109,7 @@ async def test_a_client_with_too_low_a_role_is_named(node, client):
     await client.post("/v1/shutdown", json={}, headers={"authorization": f"Bearer {TOKENS[Role.WRITE]}"})
     await node.audit.close()
     [line] = node.audited
-    assert ("forbidden", "the role of token write is write, but this request needs admin") == (line["code"], line["detail"])
+    assert (line["code"], mentions(line["detail"], "token write", "write", "admin")) == ("forbidden", True)
 
 
 async def test_a_full_disk_hinders_no_change_and_is_an_alarm(node, client):

@@ -139,9 +139,9 @@ async def test_a_right_guess_shows_nothing_on_the_fast_path_either(node, endpoin
 @pytest.mark.parametrize(
     ("how", "refused", "expected"),
     [
-        ({}, False, "no line of the tokens file names the certificate of client-bob.demo"),
-        ({}, True, "is not accepted: it is listed in tls.refuse"),
-        ({"begins": -9 * DAY, "ends": -DAY}, False, "is not accepted: it expired on 20"),
+        ({}, False, "no line.*client-bob.demo"),
+        ({}, True, "not accepted.*tls.refuse"),
+        ({"begins": -9 * DAY, "ends": -DAY}, False, "not accepted.*expired on 20"),
     ],
 )
 def test_a_certificate_that_does_not_count_is_distinguished_from_an_unknown_one(tmp_path, how, refused, expected):

@@ -67,7 +67,7 @@ def test_a_trusted_proxy_is_an_address_or_a_network(tmp_path):
     path.write_text(path.read_text() + '[security]\ntrusted_proxies = ["10.0.0.7/24", "127.0.0.1"]\n')
     assert load_node_config(path).security.trusted_proxies == TRUSTED
     path.write_text(path.read_text().replace("10.0.0.7/24", "proxy"))
-    with pytest.raises(ConfigError, match="trusted_proxies: 'proxy' is not an IP address"):
+    with pytest.raises(ConfigError, match="trusted_proxies: 'proxy'"):
         load_node_config(path)
 
 

@@ -96,8 +96,9 @@ def test_counts_outside_their_bounds_are_refused(text):
 
 
 def test_a_header_that_came_twice_is_refused():
-    with pytest.raises(ProblemError, match="idempotency-key is repeated"):
+    with pytest.raises(ProblemError, match="idempotency-key") as refused:
         read_fields([(b"idempotency-key", b"1"), (b"accept", b"a"), (b"idempotency-key", b"2")])
+    assert refused.value.code == "malformed"
 
 
 def test_a_list_may_stand_on_several_lines():

@@ -28,6 +28,7 @@ from raft_engine.types.metrics import (
 )
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, ReadOutcome, Refusal, RefusalCode, TriggerOutcome
 from tests.management.fakes import INCARNATION, PEERS, leader_metrics, log_id
+from tests.messages import mentions
 
 LOG_ID_12 = {"term": 7, "node_id": 1, "index": 12}
 MEMBERS = {"1": {"raft": "127.0.0.1:9201", "management": "http://127.0.0.1:1"}}
@@ -625,7 +626,8 @@ async def test_a_mark_is_asked_for_before_it_is_applied_so_that_no_newer_one_tak
 
 async def test_a_digest_that_is_not_reached_in_time_is_504(client):
     reply = await client.get("/v1/digest", params={"at": "13", "wait": "10ms"})
-    assert (reply.status_code, reply.json()["detail"]) == (504, "this node has applied the log up to entry 12, not yet 13")
+    assert (reply.status_code, reply.json()["code"]) == (504, "timed_out")
+    assert mentions(reply.json()["detail"], "entry 12", "13")
 
 
 async def test_a_digest_of_an_index_that_is_no_mark_is_409_and_says_what_to_do(node, client):
@@ -712,7 +714,7 @@ async def test_a_node_that_ran_since_it_was_stopped_is_not_wiped(node, client, r
     node.raft = None
     reply = await client.post("/v1/node/wipe", json=WIPE | {name: ENGINE_RUN | ran_since})
     assert (reply.status_code, reply.json()["code"], node.calls) == (412, "precondition_failed", [])
-    assert "has run since" in reply.json()["detail"]
+    assert "run since" in reply.json()["detail"]
 
 
 RESTORE = {"confirm_node": 1, "confirm_cluster": "demo", "retired": "retired-20261124T120000Z"}

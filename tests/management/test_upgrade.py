@@ -95,7 +95,7 @@ async def test_a_body_that_a_server_lost_is_refused(fields):
 
 @pytest.mark.parametrize("body", [b"four", b"six  6"])
 async def test_a_body_of_another_length_than_declared_is_refused(body):
-    with pytest.raises(ProblemError, match=f"has {len(body)} bytes but Content-Length is 5"):
+    with pytest.raises(ProblemError, match=rf"{len(body)} bytes.*Content-Length.* 5\b"):
         await read_body(receiving(part(body, False)), Fields(content_length=b"5"), 10)
 
 

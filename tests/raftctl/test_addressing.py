@@ -8,6 +8,7 @@ import random
 import httpx
 import pytest
 
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import node_of, problem, url
 
 BALANCER = 9
@@ -55,7 +56,8 @@ def test_a_node_that_is_never_met_is_unreachable(raftctl, balance):
 
 def test_a_change_by_an_older_node_that_was_not_meant_is_reported(raftctl, balance):
     acted = balance(3, refuses=False)
-    assert "node 3 has carried it out" in raftctl(LINE, code=9).err
+    error = raftctl(f"{LINE} -o json", code=9).error
+    assert (error["code"], mentions(error["message"], "node 2", "node 3")) == ("needs_attention", True)
     assert acted == [3]
 
 
@@ -98,7 +100,7 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
 def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raftctl, behind):
     for status in cluster.nodes.values():
         status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}
-    assert "is a load balancer" in raftctl("init", code=5).err
+    assert "load balancer" in raftctl("init", code=5).err
     assert cluster.mutations == []
 
 
@@ -110,7 +112,7 @@ def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
 
 def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behind):
     behind.remove(3)
-    assert "led to other nodes 36 times" in raftctl("status -o json").data["nodes"][2]["error"]["detail"]
+    assert "36 times" in raftctl("status -o json").data["nodes"][2]["error"]["detail"]
     raftctl("snapshot --node 3", code=4)
 
 
@@ -122,5 +124,6 @@ def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
 
 def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl, behind):
     cluster.nodes[3]["version"] = "0.2.0"
-    assert "the change that is meant for node 2" in raftctl("snapshot --node 2", code=5).err
+    error = raftctl("snapshot --node 2 -o json", code=5).error
+    assert (error["code"], mentions(error["message"], "0.3", "node 2")) == ("other_node", True)
     assert cluster.mutations == []

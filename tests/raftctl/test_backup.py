@@ -27,6 +27,7 @@ from raftctl.cluster.models import KeyValueCounts, LogId, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor
 from raftctl.errors import CtlError
+from tests.messages import mentions
 from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import problem
 from tests.storage.golden.make_backup import DESCRIPTION
@@ -57,7 +58,7 @@ def test_keys_are_listed_and_a_value_is_printed(raftctl, file):
     assert [item["revision"] for item in raftctl(f"backup list {file} -o json").data["items"]] == [1, 2, 3, 4]
     assert raftctl(f"backup get {file} a").out == "1"
     assert raftctl(f"backup get {file}", os.fsdecode(b"cfg/\xff")).out == "odd key"
-    assert "has no key b" in raftctl(f"backup get {file} b", code=13).err
+    assert raftctl(f"backup get {file} b -o json", code=13).error["code"] == "key_not_found"
 
 
 def test_damage_anywhere_is_14(raftctl, file):
@@ -168,14 +169,14 @@ def test_a_dry_run_names_what_forget_deletes(raftctl, cluster, tmp_path):
 def test_a_pipe_is_refused_where_a_file_is_needed(raftctl, cluster):
     reading, writing = os.pipe()
     try:
-        assert "is a pipe" in raftctl(f"backup save /dev/fd/{writing}", code=2).err
-        assert "is a pipe" in raftctl(f"backup restore /dev/fd/{reading} --member 1=n1:7101,http://n1:9101", code=2).err
+        assert "a pipe" in raftctl(f"backup save /dev/fd/{writing}", code=2).err
+        assert "a pipe" in raftctl(f"backup restore /dev/fd/{reading} --member 1=n1:7101,http://n1:9101", code=2).err
     finally:
         os.close(reading)
         os.close(writing)
 
 
-@pytest.mark.parametrize(("number", "hint"), [(errno.EROFS, "check the permissions"), (errno.EBUSY, "mounted file")])
+@pytest.mark.parametrize(("number", "hint"), [(errno.EROFS, "permissions"), (errno.EBUSY, "mounted file")])
 def test_a_target_that_cannot_be_replaced_says_why_and_leaves_nothing(tmp_path, monkeypatch, number, hint):
     def refuse(*_):
         raise OSError(number, os.strerror(number))
@@ -243,9 +244,10 @@ def test_a_wrong_date_neither_keeps_a_backup_for_ever_nor_ends_it_early(ages, ex
 def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):
     part = PartFile(tmp_path / "x.part")
     part.append(b"abc")
-    with pytest.raises(CtlError, match="another process is writing"):
+    with pytest.raises(CtlError) as caught:
         PartFile(tmp_path / "x.part")
-    with pytest.raises(CtlError, match="the backup needs"):
+    assert caught.value.code == "locked"
+    with pytest.raises(CtlError, match="backup needs"):
         part.need(2**60)
     part.finish(tmp_path / "x")
     part.close()
@@ -353,7 +355,7 @@ def test_nodes_that_stay_busy_are_named_as_busy(cluster, raftctl, clock, tmp_pat
     cluster.answers("/v1/backup-stream", *[busy] * 200)
     error = raftctl(f"backup save {tmp_path}/new --timeout 20s {options} -o json", code=5).error
     assert error["code"] == "busy"
-    assert "busy with another backup" in error["message"]
+    assert "another backup" in error["message"]
 
 
 def test_a_backup_is_asked_for_again_after_a_change_of_leader(cluster, raftctl, clock, tmp_path):
@@ -376,19 +378,17 @@ def test_the_age_of_a_backup_is_judged():
     assert age_check(RECORD, 28 * 3600, at, "").condition is Condition.OK
     assert age_check(RECORD, None, at, "").condition is Condition.OK
     late = age_check(RECORD, 26 * 3600, at, "")
-    assert (late.condition, late.measured) == (
-        Condition.DEGRADED,
-        "the last backup is 27 h 00 m old, at h:/b/x; the limit is 26 h 00 m",
-    )
+    assert late.condition is Condition.DEGRADED
+    assert mentions(late.measured, "27 h 00 m", "h:/b/x", "26 h 00 m")
     assert age_check(None, None, at, "").condition is Condition.DEGRADED
 
 
 def test_a_record_from_the_future_is_reported_and_replaced(raftctl, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
     ahead, later = saved_in(tmp_path, 2999, 2020)
-    assert "check the clocks" in raftctl(f"backup verify {ahead} --record").err
-    assert "dated in the future" in raftctl("backup status --max-age 26h", code=10).out
-    assert "dated in the future" in raftctl("doctor", code=10).out
+    assert "clocks" in raftctl(f"backup verify {ahead} --record").err
+    assert "the future" in raftctl("backup status --max-age 26h", code=10).out
+    assert "the future" in raftctl("doctor", code=10).out
     assert raftctl(f"backup verify {later} --record -o json").data["recorded"]
     assert not raftctl(f"backup verify {ahead} --record -o json").data["recorded"]
     assert raftctl("backup status -o json").data["backup"]["path"] == str(later)

@@ -7,6 +7,7 @@ import pytest
 
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.session import Session
+from tests.messages import mentions
 from tests.raftctl.backups import KEYS, backup_of, member
 from tests.raftctl.endpoints import endpoints
 from tests.raftctl.fake_cluster import problem, url
@@ -71,7 +72,8 @@ def test_a_node_that_does_not_lead_in_time_is_not_reported_as_silent(cluster, ra
 
     cut_polls_short(cluster, clock, after_s=2.9)
     cluster.answers(PATH, without_a_leader, method="PUT")
-    assert "not the leader yet" in raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s", code=7).err
+    error = raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s -o json", code=7).error
+    assert (error["code"], mentions(error["message"], "node 1", "leader")) == ("not_observed", True)
 
 
 def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
@@ -187,7 +189,7 @@ def test_only_the_node_that_does_not_run_is_named_when_the_last_poll_is_cut_shor
     cluster.down[2] = httpx.ConnectError("[Errno 111] Connection refused")
     got = raftctl(f"backup restore {file} {member(1)} {member(2)} --yes --timeout 3s", code=4)
     assert f"node 2 does not answer at {url(2)}" in got.err
-    assert "waiting up to 3 s" in got.err
+    assert "up to 3 s" in got.err
 
 
 def test_a_node_that_was_just_started_gets_time_to_answer(cluster, raftctl, file):

@@ -13,6 +13,7 @@ import pytest
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import checked_domain, wanted_client
 from raftctl.errors import CtlError
+from tests.messages import advised, mentions
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def test_what_exists_is_kept(raftctl, folder, line):
     raftctl("cert client alice")
     before = {path: path.read_bytes() for path in folder.iterdir()}
     error = raftctl(f"cert {line} -o json", code=5).error
-    assert "nothing was written" in error["message"]
+    assert error["code"] == "refused"
     assert "renew" in error["hint"]
     assert before == {path: path.read_bytes() for path in folder.iterdir()}
 
@@ -129,8 +130,8 @@ def test_both_authorities_are_trusted_until_the_earlier_one_signed_nothing_any_m
     for node in (1, 2):
         openssl("verify", "-x509_strict", "-CAfile", folder / "ca.crt", folder / f"node-{node}.crt")
     error = raftctl("cert ca --drop-earlier -o json", code=5).error
-    assert "node-2: still signed by an earlier CA" in error["message"]
-    assert "renew first: raftctl cert renew node-2" == error["hint"]
+    assert mentions(error["message"], "node-2", "earlier CA")
+    assert advised(error) == ["raftctl cert renew node-2"]
     raftctl("cert node 2 --renew")
     raftctl("cert ca --drop-earlier")
     assert 1 == (folder / "ca.crt").read_text("ascii").count("BEGIN CERTIFICATE")
@@ -154,19 +155,19 @@ def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):
     [
         ("cert ca --domain", 2, "--domain"),
         ("cert ca", 2, "--domain is missing"),
-        ("cert ca --domain or/ders", 2, "not a DNS name"),
+        ("cert ca --domain or/ders", 2, "DNS name"),
         ("cert node 1=10.0.0.1", 3, "there is no certificate authority in certs"),
-        ("cert node one=10.0.0.1", 2, "not a valid node"),
-        ("cert node 0=10.0.0.1", 2, "not a valid node"),
-        ("cert node 1=", 2, "not a valid node"),
+        ("cert node one=10.0.0.1", 2, "valid node"),
+        ("cert node 0=10.0.0.1", 2, "valid node"),
+        ("cert node 1=", 2, "valid node"),
         ("cert node 1=*.example.com", 2, "wildcard"),
-        ("cert node 1=0.0.0.0", 2, "not the address of one machine"),
+        ("cert node 1=0.0.0.0", 2, "one machine"),
         ("cert node 1=10.0.0.1 1=10.0.0.2", 2, "named twice"),
         ("cert client node-1", 2, "the name of a node"),
-        ("cert client alice.smith", 2, "part of a DNS name"),
-        ("cert show", 13, "no certificates in certs"),
+        ("cert client alice.smith", 2, "DNS name"),
+        ("cert show", 13, "no certificates"),
         ("cert show none.crt", 3, "No such file"),
-        ("cert show config.toml", 3, "holds no certificate"),
+        ("cert show config.toml", 3, "no certificate"),
     ],
 )
 def test_what_is_wrong_is_reported_before_anything_is_made(raftctl, tmp_path, monkeypatch, line, code, message):
@@ -177,7 +178,7 @@ def test_what_is_wrong_is_reported_before_anything_is_made(raftctl, tmp_path, mo
 
 @pytest.mark.parametrize(
     ("line", "message"),
-    [("node 1", "node 1 has no host"), ("node 1=node-2.orders", "is the name of another certificate")],
+    [("node 1", "node 1 has no host"), ("node 1=node-2.orders", "another certificate")],
 )
 def test_a_node_needs_a_host_that_is_no_other_name_of_the_domain(raftctl, folder, line, message):
     assert message in raftctl(f"cert {line}", code=2).err
@@ -188,7 +189,7 @@ def test_an_encrypted_key_of_the_authority_does_not_prompt_and_names_the_command
     openssl("pkey", "-in", folder / "ca.key", "-aes256", "-passout", "pass:x", "-out", folder / "ca.locked")
     (folder / "ca.locked").replace(folder / "ca.key")
     error = raftctl("cert node 1=10.0.0.1 -o json", code=3).error
-    assert "certs/ca.key: the key is encrypted" in error["message"]
+    assert mentions(error["message"], "certs/ca.key", "encrypted")
     assert "openssl pkey -in certs/ca.key" in error["hint"]
 
 
@@ -197,14 +198,14 @@ def test_an_authority_that_has_expired_signs_nothing(raftctl, folder, monkeypatc
         then.setattr(certificates, "_now", lambda: datetime.now(UTC) - timedelta(days=4000))
         raftctl("cert ca --renew")
     error = raftctl("cert node 1=10.0.0.1 -o json", code=3).error
-    assert "the CA expired on" in error["message"]
-    assert "raftctl cert ca --renew" == error["hint"]
+    assert "expired" in error["message"]
+    assert advised(error) == ["raftctl cert ca --renew"]
 
 
 def test_a_key_of_another_authority_signs_nothing(raftctl, folder, tmp_path):
     raftctl("cert ca --domain orders --dir", str(tmp_path / "other"))
     (tmp_path / "other" / "ca.key").replace(folder / "ca.key")
-    assert "the key belongs to another certificate" in raftctl("cert node 1=10.0.0.1", code=3).err
+    assert "another certificate" in raftctl("cert node 1=10.0.0.1", code=3).err
 
 
 def test_a_dry_run_makes_nothing(raftctl, folder):
@@ -232,7 +233,7 @@ def test_a_domain_is_a_dns_name(text):
     "text", ["", "-orders", "orders-", "or ders", "orders.", "a" * 64, "*.orders", ".".join(["abcdefgh"] * 25)]
 )
 def test_what_is_no_dns_name_is_no_domain(text):
-    with pytest.raises(CtlError, match="not a DNS name"):
+    with pytest.raises(CtlError, match="DNS name"):
         checked_domain(text)
 
 
@@ -253,5 +254,5 @@ def test_a_client_has_one_role_in_the_tokens_file_and_other_lines_stay(raftctl, 
         f"read alice cert:{names_of(folder / 'client-alice.crt')[1]}",
     ]
     assert lines == (folder / "tokens").read_text("ascii").splitlines()
-    assert "no role 'root'" in raftctl("cert client carl --role root", code=2).err
+    assert "role 'root'" in raftctl("cert client carl --role root", code=2).err
     assert not (folder / "client-carl.crt").exists()

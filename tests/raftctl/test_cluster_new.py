@@ -22,6 +22,7 @@ from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials.certificate_folder import certificates_in
 from raftctl.credentials.machine_folder import parse_machine
 from raftctl.errors import CtlError
+from tests.messages import advised, mentions
 
 NEW = "cluster new orders 10.0.0.1 10.0.0.2 10.0.0.3"
 
@@ -117,7 +118,7 @@ def test_nothing_is_overwritten(raftctl, here, line):
     raftctl(NEW)
     formed()
     before = files(), raftctl.config.read_text()
-    assert "nothing was written" in raftctl(line, code=5).err
+    assert raftctl(f"{line} -o json", code=5).error["code"] == "refused"
     assert (files(), raftctl.config.read_text()) == before
 
 
@@ -205,7 +206,9 @@ def test_the_next_command_names_the_context_if_another_is_current(raftctl, here)
 
 
 def test_hosts_without_a_name_are_refused(raftctl, here):
-    assert "name before the hosts" in raftctl("cluster new 10.0.0.1 10.0.0.2 10.0.0.3", code=2).err
+    assert advised(raftctl("cluster new 10.0.0.1 10.0.0.2 10.0.0.3 -o json", code=2).error) == [
+        "raftctl cluster new orders HOST"
+    ]
 
 
 @pytest.mark.parametrize("deleted", ["", "orders-3", "orders-*"])
@@ -273,14 +276,14 @@ def test_a_node_that_denies_access_counts_as_a_member(raftctl, here, answers):
 
 def test_only_an_unused_folder_gets_the_advice_to_begin_again(raftctl, here):
     raftctl(NEW)
-    assert "to begin again" in raftctl("cluster new order 10.0.0.1", code=5).err
+    assert "raftctl context remove orders" in advised(raftctl("cluster new order 10.0.0.1 -o json", code=5).error)
     formed()
-    assert "to begin again" not in raftctl("cluster new order 10.0.0.1", code=5).err
+    assert "raftctl context remove orders" not in advised(raftctl("cluster new order 10.0.0.1 -o json", code=5).error)
 
 
 def test_a_second_cluster_of_a_known_name_is_a_warning(raftctl, here):
     remember("demo", KnownCluster("c" * 32, "orders", {}))
-    assert "context demo already has a cluster named orders" in raftctl(NEW).err
+    assert mentions(raftctl(NEW).err, "warning", "context demo", "orders")
 
 
 def test_a_moved_machine_gets_its_address_in_both_files(raftctl, here):

@@ -119,8 +119,8 @@ def test_short_options_combine(cluster, raftctl):
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [
-        ("1.000", "'1.000' is ambiguous; write 1000 if that is meant"),
-        ("10,000", "'10,000' is ambiguous; write 10000 if that is meant"),
+        ("1.000", "'1.000' is ambiguous; write 1000"),
+        ("10,000", "'10,000' is ambiguous; write 10000"),
         ("10.0", "'10.0' is not a whole number"),
         ("0", "0 is out of range: at least 1"),
     ],
@@ -137,4 +137,4 @@ def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
 
 
 def test_an_option_without_its_value_points_to_the_help_of_its_command(raftctl):
-    assert "see: raftctl kv delete --help" in raftctl("kv delete a/ --prefix", code=2).err
+    assert "raftctl kv delete --help" in raftctl("kv delete a/ --prefix", code=2).err

@@ -23,6 +23,7 @@ from raftctl.config.editing import add_context, change_context
 from raftctl.config.file import ContextEntry, NodeEntry, read_config
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 from raftctl.local_cluster import Sandbox
+from tests.messages import mentions
 from tests.ports import free_sandbox_port
 from tests.raftctl.fake_cluster import url
 
@@ -144,7 +145,7 @@ def test_any_changes_in_any_order_leave_a_file_that_means_what_was_asked_for(raf
 
 def test_an_endpoint_beside_a_context_leaves_none_to_refresh(cluster, raftctl):
     stderr = raftctl("-c demo context refresh -e http://127.0.0.1:9101", code=2).err
-    assert "--endpoint replaces the context" in stderr
+    assert mentions(stderr, "--endpoint", "refresh")
 
 
 def test_contexts_that_are_added_at_once_are_all_kept(raftctl):

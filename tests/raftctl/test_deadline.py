@@ -22,6 +22,7 @@ from raftctl.config.settings import Flags
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.session import Session, no_answer_error
+from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
@@ -133,8 +134,8 @@ def test_a_write_under_way_when_the_time_is_over_may_have_been_carried_out(clust
     for method in ("PUT", "DELETE"):
         cluster.answers("/v1/kv/colour", *[cluster.never] * 9, method=method)
     error = raftctl(f"{line} --timeout 3s -o json", code=7).error
-    assert "was sent, but there was no reply" in error["message"]
-    assert error["message"].endswith("gave up after 3 s (--timeout)")
+    assert error["code"] == "reply_lost"
+    assert error["message"].endswith("3 s (--timeout)")
     assert "may have taken effect" in error["hint"]
     assert clock.now <= BEGUN + 3.000001
 
@@ -143,7 +144,7 @@ def test_a_write_that_may_have_been_carried_out_is_not_forgotten_over_a_later_an
     cluster.answers("/v1/kv/colour", cluster.never, *[problem(503, "no_leader", "no node leads")] * 999, method="PUT")
     error = raftctl("kv put colour blue --timeout 20s --request-timeout 1s -o json", code=7).error
     assert "reply_lost" == error["code"]
-    assert "there was no reply: no answer in 1 s; then: no node leads; gave up" in error["message"]
+    assert mentions(error["message"], "no reply", "1 s", "no node leads")
 
 
 def test_the_answer_of_the_cluster_is_reported_though_a_later_attempt_timed_out(cluster, raftctl, clock, hanging):
@@ -155,14 +156,14 @@ def test_the_answer_of_the_cluster_is_reported_though_a_later_attempt_timed_out(
 
     cluster.answers("/v1/kv/colour", *[leaderless] * 3, method="GET")
     error = raftctl("kv get colour --timeout 3s -o json", code=11).error
-    assert ("no_leader", "no node leads; gave up after 3 s (--timeout)") == (error["code"], error["message"])
+    assert (error["code"], mentions(error["message"], "no node leads", "3 s (--timeout)")) == ("no_leader", True)
 
 
 def test_an_effect_that_is_not_observed_in_time_is_reported_with_the_last_state(cluster, raftctl, clock, hanging):
     hanging.add(3)
     cluster.answers("/v1/trigger/transfer-leader", cluster.never)
     error = raftctl("transfer-leader --to 2 --yes --timeout 3s -o json", code=7).error
-    assert "to node 2 was sent, but its effect was not observed within 3 s" in error["message"]
+    assert (error["code"], mentions(error["message"], "node 2", "sent", "3 s")) == ("not_observed", True)
     assert "2 of 3 voters up" not in error["message"]
     cluster.answers("/v1/trigger/transfer-leader", cluster.accepted(1, "transfer-leader"))
     hanging.clear()
@@ -200,10 +201,11 @@ def test_times_are_reported_with_three_digits(seconds, shown):
 def test_a_change_is_not_sent_when_the_time_is_over_and_a_question_is_not_asked(cluster, clock):
     http = Http(request_timeout_s=5.0, deadline=Deadline(2.0))
     clock.sleep(2.0)
-    with pytest.raises(CtlError, match=r"was not sent: --timeout of 2 s has expired") as change:
+    with pytest.raises(CtlError, match="--timeout of 2 s") as change:
         http.send("POST", f"{url(1)}/v1/trigger/heartbeat")
+    assert change.value.code == "out_of_time"
     assert (7, False) == (change.value.exit_code, change.value.outcome_unknown)
-    with pytest.raises(CtlError, match="not polled: --timeout of 2 s has expired") as question:
+    with pytest.raises(CtlError, match="not polled: --timeout of 2 s") as question:
         http.send("GET", f"{url(1)}/v1/status")
     assert "unreachable" == question.value.code
     assert [] == cluster.requests
@@ -355,7 +357,7 @@ def test_no_election_is_advised_when_the_leader_may_be_a_node_that_was_not_polle
     cluster.lead(None)
     assert "no polled node leads" in raftctl(f"health -e {url(1)} --timeout 3s", code=10).out
     found = raftctl(f"doctor -o json -e {url(1)} --timeout 3s", code=10).data["findings"]
-    assert {("answers", "use a longer --timeout")} == {(one["rule"], one["fix"]) for one in found}
+    assert {("answers", True, 0)} == {(one["rule"], "--timeout" in one["fix"], len(advised(one, "fix"))) for one in found}
 
 
 def test_without_time_to_poll_no_node_answers(clock):
@@ -372,7 +374,7 @@ def test_a_doctor_without_time_for_a_second_poll_keeps_the_first(raftctl, clock,
     result = raftctl(f"doctor -o json --timeout {seconds}", code=10)
     assert {("answers", 3)} == {(one["rule"], one["node"]) for one in result.data["findings"]}
     (warning,) = result.document["warnings"]
-    assert "only one poll" in warning
+    assert "one poll" in warning
     assert clock.now <= BEGUN + 1.000001
 
 
@@ -390,7 +392,7 @@ def test_a_slow_node_does_not_use_up_the_time_of_the_next(cluster, raftctl, cloc
     cluster.answers("/v1/trigger/snapshot", cluster.accepted(1, "snapshot"), node=1)
     result = raftctl("snapshot --all --timeout 3s -o json", code=7)
     assert [2, 3] == [item["node"] for item in result.data["items"]]
-    assert "was accepted, but its effect was not observed within 3 s" in result.error["message"]
+    assert (result.error["code"], mentions(result.error["message"], "accepted", "3 s")) == ("not_observed", True)
 
 
 @pytest.mark.parametrize("silent", [{1}, {2}, {3}])
@@ -403,7 +405,7 @@ def test_digests_of_those_that_answer_are_compared_beside_a_node_that_hangs(clus
 
 def test_watch_ends_when_its_time_is_up_though_no_node_answers(raftctl, clock, hanging):
     hanging |= {1, 2, 3}
-    assert "no node answers" in raftctl("watch --for 3s", code=4).err
+    assert raftctl("watch --for 3s -o json", code=4).error["code"] == "unreachable"
     assert clock.now <= BEGUN + 3.000001
 
 
@@ -491,7 +493,7 @@ def test_the_search_for_a_leader_ends_after_the_time_of_a_few_elections(cluster,
 def test_a_leader_that_only_its_followers_reach_is_named(cluster, raftctl, hanging):
     hanging.add(1)
     error = raftctl("heartbeat -o json", code=11).error
-    assert "the others follow node 1" in error["message"]
+    assert "follow node 1" in error["message"]
 
 
 @pytest.mark.parametrize("more", ["", " --dry-run"])

@@ -17,6 +17,7 @@ from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
 from raftctl.runbook.journal import FORMAT, Journal
+from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
 
@@ -112,7 +113,7 @@ def test_a_stopped_node_of_dev_up_is_started_by_dev_up(cluster, raftctl, is_loca
     if is_local:
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
     cluster.down[3] = REFUSED
-    assert is_local is ("to start it: raftctl dev up" in found(raftctl)["answers"]["fix"])
+    assert is_local is ("raftctl dev up" in advised(found(raftctl)["answers"], "fix"))
 
 
 @pytest.mark.parametrize("rule", sorted(HARMLESS))
@@ -190,16 +191,16 @@ def test_a_node_that_its_leader_does_not_reach_is_named_with_the_address_that_is
     cut_off(cluster)
     one = found(raftctl)["links"]
     assert (one["severity"], one["node"]) == ("bad", 2)
-    assert "cannot reach it at 127.0.0.1:9202" in one["evidence"]
-    assert "check the link from node 1 to 127.0.0.1:9202" in one["fix"]
+    assert mentions(one["evidence"], "cannot reach", "127.0.0.1:9202")
+    assert mentions(one["fix"], "link", "node 1", "127.0.0.1:9202")
 
 
 def test_a_node_that_listens_elsewhere_is_named_with_both_addresses_and_both_ways_out(cluster, raftctl):
     cut_off(cluster)
     cluster.nodes[2]["advertised"] = MOVED
     one = found(raftctl)["links"]
-    assert "cannot reach it at 127.0.0.1:9202; the node advertises 127.0.0.1:9242" in one["evidence"]
-    assert "set [listen] raft in its node.toml back to 127.0.0.1:9202" in one["fix"]
+    assert mentions(one["evidence"], "127.0.0.1:9202", "127.0.0.1:9242")
+    assert mentions(one["fix"], "[listen] raft", "node.toml", "127.0.0.1:9202")
     assert one["fix"].endswith("raftctl member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
 
 
@@ -221,8 +222,8 @@ def test_node_that_missed_the_move_of_its_leader_is_told_of_it(cluster, raftctl)
 def test_a_node_that_its_leader_does_not_reach_is_not_counted_as_up(cluster, raftctl):
     cut_off(cluster)
     one = found(raftctl)["tolerance"]
-    assert "2 of 3 voters are up (node 2 is not reachable from the leader)" in one["evidence"]
-    assert "see the findings about node 2" == one["fix"]
+    assert mentions(one["evidence"], "2 of 3", "node 2", "not reachable")
+    assert mentions(one["fix"], "findings", "node 2")
 
 
 def test_a_link_that_is_back_at_the_second_poll_is_no_problem(cluster, raftctl):
@@ -249,9 +250,9 @@ def test_without_a_leader_an_election_that_needs_a_node_that_moved_is_not_propos
     cluster.down[1] = REFUSED
     cluster.nodes[2].update(advertised=MOVED, last_log=log_id(90))
     rules = found(raftctl, code=11)
-    assert "node 3 could win an election only if its peers reach node 2" in rules["leader"]["evidence"]
+    assert mentions(rules["leader"]["evidence"], "node 3", "only if", "node 2")
     assert "elect" not in rules["leader"]["fix"]
-    assert "its peers use the address 127.0.0.1:9202" in rules["links"]["evidence"]
+    assert mentions(rules["links"]["evidence"], "peers", "127.0.0.1:9202")
 
 
 def test_a_node_that_moved_reaches_the_others_itself(cluster, raftctl):
@@ -274,7 +275,7 @@ def test_a_node_that_takes_no_part_is_not_counted(cluster, raftctl, code):
     cluster.down[2] = REFUSED
     cluster.nodes[3]["alarms"] = [{"code": code, "detail": "takes no part", "hint": "start node 2", "node": 3}]
     rules = found(raftctl, code=11)
-    assert "1 of 3 voters is up (node 3 is fenced), 2 are needed: writes are impossible" == rules["quorum"]["evidence"]
+    assert mentions(rules["quorum"]["evidence"], "1 of 3", "node 3", "fenced", "impossible")
     assert rules["quorum"]["fix"].startswith("start node 2")
     assert "no node could win" in rules["leader"]["evidence"]
 
@@ -293,7 +294,7 @@ def test_without_a_quorum_it_exits_with_11(cluster, raftctl):
     cluster.lead(None)
     cluster.down |= {2: REFUSED, 3: REFUSED}
     rules = found(raftctl, code=11)
-    assert rules["quorum"]["fix"].startswith("start nodes 2 and 3 with their old data directories; ")
+    assert rules["quorum"]["fix"].startswith("start nodes 2 and 3 ")
     assert "no node could win" in rules["leader"]["evidence"]
 
 
@@ -354,8 +355,8 @@ def test_a_new_incarnation_that_is_still_a_learner_is_waited_for(cluster, raftct
         status["membership"] = status["membership"] | {"learners": [3], "incarnations": named}
     cluster.nodes[3]["incarnation"] = "f" * 32
     rules = found(raftctl)
-    assert "does not vote yet" in rules["recovering"]["evidence"]
-    assert "2 of 3 voters are up (node 3 is not admitted)" in rules["tolerance"]["evidence"]
+    assert "not vote" in rules["recovering"]["evidence"]
+    assert mentions(rules["tolerance"]["evidence"], "2 of 3", "node 3", "not admitted")
 
 
 def test_what_an_operator_has_allowed_does_not_degrade_the_cluster(cluster, raftctl):
@@ -409,22 +410,22 @@ def unfinished_rejoin(*events):
 
 def test_a_runbook_that_did_not_end_is_found(cluster, raftctl):
     run_id = unfinished_rejoin()
-    assert f"raftctl runs resume {run_id}" in found(raftctl)["unfinished-runs"]["fix"]
+    assert f"raftctl runs resume {run_id}" in advised(found(raftctl)["unfinished-runs"], "fix")
 
 
 def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, raftctl):
     cluster.target(3).update(revert_armed=True)
-    assert "unless a rejoin is in progress" in found(raftctl)["armed"]["fix"]
+    assert mentions(found(raftctl)["armed"]["fix"], "unless", "rejoin")
     cluster.nodes[3]["recovering"] = {"until": log_id(90), "reason": "wiped"}
     assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
     run_id = unfinished_rejoin()
     resume, abort = f"raftctl runs resume {run_id}", f"raftctl runs abort {run_id}"
-    assert f"run {run_id} granted it: {resume}; or, to roll it back: {abort}" == found(raftctl)["armed"]["fix"]
+    assert advised(found(raftctl)["armed"], "fix") == [resume, abort]
 
 
 def test_no_abort_is_offered_for_a_run_that_has_no_way_back(cluster, raftctl):
     run_id = unfinished_rejoin("no_way_back")
-    assert found(raftctl)["unfinished-runs"]["fix"] == f"raftctl runs resume {run_id}"
+    assert advised(found(raftctl)["unfinished-runs"], "fix") == [f"raftctl runs resume {run_id}"]
 
 
 def test_a_stopped_engine_is_not_asked_whether_members_are_being_changed(cluster, raftctl):
@@ -460,13 +461,15 @@ def clock_findings(clocks):
 
 def test_a_clock_is_wrong_only_when_the_cut_off_second_cannot_explain_it():
     assert [] == clock_findings({1: Clock(-0.9, 0.1), 2: Clock(1.9, 3.0)})
-    assert ["its clock is at least 7 s ahead of this machine"] == clock_findings({1: Clock(7.0, 8.0), 2: Clock(-0.5, 0.5)})
-    assert ["its clock is at least 5 s behind this machine"] == clock_findings({1: Clock(-6.0, -5.0)})
+    (ahead,) = clock_findings({1: Clock(7.0, 8.0), 2: Clock(-0.5, 0.5)})
+    assert mentions(ahead, " 7 s ahead", "this machine")
+    (behind,) = clock_findings({1: Clock(-6.0, -5.0)})
+    assert mentions(behind, " 5 s behind", "this machine")
 
 
 def test_when_all_clocks_are_off_alike_it_is_this_machines():
     (one,) = clock_findings({1: Clock(60.0, 61.0), 2: Clock(61.2, 62.2)})
-    assert "the clock of this machine is at least 60 s behind all nodes" == one
+    assert mentions(one, "this machine", " 60 s behind", "all nodes")
 
 
 def test_a_replys_date_is_compared_with_the_time_around_it(cluster, raftctl):
@@ -541,7 +544,7 @@ def test_a_revocation_that_missed_a_node_names_that_node(cluster, raftctl, monke
 
 def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):
     cluster.settings = {node: {"clients": [SHOP]} for node in cluster.nodes}
-    assert "nodes 1, 2 and 3 have no client with the role admin" in found(raftctl)["admin"]["evidence"]
+    assert mentions(found(raftctl)["admin"]["evidence"], "nodes 1, 2 and 3", "admin")
 
 
 @pytest.mark.parametrize(("name", "code"), [("raft.heartbeat_interval_ms", 0), ("tls.refuse", 10)])

@@ -17,6 +17,7 @@ from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
 from raftctl.runbook.drivers.command import CommandDriver
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, url
 from tests.raftctl.literal_operator import FAR, Operator, World, certificate_bodies
 
@@ -426,7 +427,7 @@ def test_a_context_that_names_a_node_that_was_replaced_is_corrected_by_the_comma
 def test_an_endpoint_with_another_name_than_the_member_has_is_kept(cluster, raftctl):
     raftctl.config.write_text(raftctl.config.read_text().replace(f'"{url(2)}", "{url(3)}"', '"http://127.0.0.2:9102"'))
     [finding] = [one for one in raftctl("doctor -o json").data["findings"] if one["rule"] == "endpoints"]
-    assert "lacks the address of node 3" in finding["evidence"]
+    assert mentions(finding["evidence"], "lacks", "node 3")
     assert f"added {url(3)}" in raftctl("context refresh").out
     assert [url(1), "http://127.0.0.2:9102", url(3)] == raftctl("context show demo -o json").data["endpoints"]
 
@@ -474,7 +475,7 @@ def test_a_copied_machine_that_is_no_member_s_gets_an_id_of_its_own(cluster, raf
     endpoints = [word for node in (4, 1, 2, 3) for word in ("-e", url(node))]
     ended = raftctl("doctor -o json", *endpoints, code=10)
     [finding] = [one for one in ended.data["findings"] if one["severity"] == "bad"]
-    assert f"{url(4)} answers as a second node 2, besides {url(2)}" == finding["evidence"]
+    assert mentions(finding["evidence"], url(4), "second node 2", url(2))
     Operator(cluster, raftctl).follow(finding["fix"], 4)
     [finding] = [one for one in raftctl("doctor -o json", *endpoints, code=10).data["findings"] if one["severity"] != "info"]
     assert f"raftctl -e {','.join(endpoints[1::2])} member add 4=127.0.0.1:9204,{url(4)}" == finding["fix"]

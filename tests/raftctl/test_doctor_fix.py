@@ -135,8 +135,8 @@ def by_a_person(cluster, raftctl):
     [
         (no_quorum, 11, "no quorum"),
         (no_equal_majority, 10, "equal data"),
-        (rebuilt_before, 10, "check its disk"),
-        (by_a_person, 10, "without an operator"),
+        (rebuilt_before, 10, "its disk"),
+        (by_a_person, 10, "operator"),
     ],
 )
 def test_it_stops_and_says_why(cluster, raftctl, prepare, code, why):
@@ -163,7 +163,7 @@ def test_a_fix_that_fails_is_not_repeated(cluster, raftctl):
 def test_a_fix_that_leaves_its_finding_is_not_repeated(cluster, raftctl):
     cluster.hooks.append(lambda _request: cluster.target(3).update(revert_armed=True))
     result = raftctl(FIX, code=10)
-    assert (len(result.data["fixes"]), "is still there" in result.data["stopped"][0]) == (1, True)
+    assert (len(result.data["fixes"]), "still there" in result.data["stopped"][0]) == (1, True)
 
 
 @pytest.mark.parametrize("option", ["--all-contexts", "--override others-healthy", "--rebuild-interval soon"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id
 
 LINES = {
@@ -79,7 +80,7 @@ def test_a_shorter_log_cannot_win_the_next_election(cluster, raftctl):
     cluster.nodes[3]["last_log"] = log_id(60)
     data = raftctl("explain heartbeat -o json").data
     assert {1: True, 2: True, 3: False} == winners(data)
-    assert "longer logs: nodes 1 and 2" in data["elections"][0]["candidates"][2]["why"]
+    assert mentions(data["elections"][0]["candidates"][2]["why"], "longer", "nodes 1 and 2")
 
 
 def test_a_shorter_log_wins_when_its_votes_are_enough(cluster, raftctl):

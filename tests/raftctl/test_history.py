@@ -13,6 +13,7 @@ import pytest
 from raft_engine.common.run_record import LOCK_KEY
 from raftctl.cluster.history import clock_conflicts, merged
 from raftctl.output import streams
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import problem
 
 CONFIRMED = "--yes --confirm demo"
@@ -75,7 +76,7 @@ def test_silent_and_older_nodes_are_named(cluster, raftctl):
     result = raftctl("history -o json")
     assert ([1], False) == (result.data["nodes"], result.data["complete"])
     silent, older = result.document["warnings"]
-    assert "node 3, which does not answer" in silent
+    assert mentions(silent, "node 3", "not answer")
     assert "node 2, because version" in older
 
 

@@ -15,6 +15,7 @@ from raftctl.client.tls import context_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
+from tests.messages import mentions
 
 TLS = "-e https://127.0.0.1:9101 -e https://127.0.0.1:9102 -e https://127.0.0.1:9103"
 
@@ -48,12 +49,13 @@ def test_the_error_for_an_argument_that_is_no_host_says_what_an_endpoint_is(raft
 
 @pytest.mark.parametrize("endpoint", ["foo:bar", "http://foo:0", "foo:70000", "ftp://foo"])
 def test_what_leads_nowhere_is_no_endpoint(raftctl, endpoint):
-    assert "not the URL of an endpoint" in raftctl("status -e", endpoint, code=2).err
+    assert "not the URL" in raftctl("status -e", endpoint, code=2).err
 
 
 def test_a_dry_run_sends_nothing_but_questions():
-    with pytest.raises(CtlError, match="nothing was sent"):
+    with pytest.raises(CtlError) as caught:
         Http(request_timeout_s=1.0, read_only=True).send("POST", "http://127.0.0.1:9101/v1/trigger/heartbeat")
+    assert caught.value.code == "bug"
 
 
 @pytest.mark.parametrize(
@@ -100,9 +102,9 @@ def test_the_authorities_of_the_system_are_trusted_unless_others_are_named(autho
 def test_certificates_are_checked_before_anything_is_sent(cluster, raftctl, tmp_path, option, line):
     (tmp_path / "empty.pem").write_text("text", "ascii")
     stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "empty.pem"), code=3).err
-    assert f"{tmp_path / 'empty.pem'} holds no certificate in PEM form" in stderr
+    assert mentions(stderr, tmp_path / "empty.pem", "no certificate")
     stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "none.pem"), code=3).err
-    assert f"{tmp_path / 'none.pem'} cannot be read: No such file or directory" in stderr
+    assert mentions(stderr, tmp_path / "none.pem", "No such file")
     assert [] == cluster.requests
 
 

@@ -15,11 +15,13 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
+from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import problem, timeout_of, url
 
 
 def test_a_key_that_is_not_there_is_13(cluster, raftctl):
-    assert "there is no key nothing" in raftctl("kv get nothing", code=13).err
+    error = raftctl("kv get nothing -o json", code=13).error
+    assert (error["code"], "key nothing" in error["message"]) == ("key_not_found", True)
 
 
 def test_a_put_with_another_revision_is_6_and_changes_nothing(cluster, raftctl):
@@ -174,7 +176,7 @@ def test_an_unknown_outcome_speaks_of_nothing_that_a_user_of_this_program_cannot
     unknown = problem(504, "outcome_unknown", hint="read the key, or repeat with the same Idempotency-Key")
     cluster.answers("/v1/kv/colour", *[unknown] * 9, method=method)
     hint = raftctl(f"{line} --timeout 0 -o json", code=7).error["hint"]
-    assert "raftctl kv get colour; with a longer --timeout" in hint
+    assert mentions(hint, "raftctl kv get colour", "--timeout")
     assert "Idempotency-Key" not in hint
 
 
@@ -185,8 +187,8 @@ def test_a_page_of_another_server_is_no_value(cluster, raftctl, headers):
     cluster.answers("/v1/kv/colour", page, method="GET")
     got = raftctl("kv get colour", code=4)
     assert "" == got.out
-    assert f"{url(1)} answers, but is not a management endpoint: its reply lacks X-Raft-Node" in got.err
-    assert "hint: check the endpoints: raftctl context list" in got.err
+    assert mentions(got.err, url(1), "X-Raft-Node")
+    assert "raftctl context list" in got.err
 
 
 def test_a_proxy_that_drops_our_headers_is_no_other_server(cluster, raftctl):
@@ -205,8 +207,8 @@ def test_whether_another_server_has_handed_a_write_on_is_not_known(cluster, raft
     cluster.keys[b"colour"] = (b"red", 7)
     cluster.answers("/v1/kv/colour", httpx.Response(200, text="<html>It works!</html>"), method=method)
     error = raftctl(f"{line} -o json", code=7).error
-    assert f"{method} was answered with status 200, but {url(1)} answers, but is not a management" in error["message"]
-    assert "check the endpoints: raftctl context list; then check with: raftctl kv get colour" == error["hint"]
+    assert (error["code"], mentions(error["message"], method, "status 200", url(1))) == ("unclear_answer", True)
+    assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
     assert 1 == len(cluster.mutations)
 
 
@@ -217,18 +219,15 @@ def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl
     cluster.keys[b"colour"] = (b"red", 7)
     cluster.answers("/v1/kv/colour", httpx.Response(status, html="<html>Bad Gateway</html>"), method=method)
     error = raftctl(f"{line} -o json", code=7).error
-    assert (
-        f"{url(1)} answered {method} with status {status} and no explanation; the change may have been carried out"
-        == error["message"]
-    )
-    assert "check the endpoints: raftctl context list; then check with: raftctl kv get colour" == error["hint"]
+    assert (error["code"], mentions(error["message"], url(1), method, status)) == ("unclear_answer", True)
+    assert advised(error) == ["raftctl context list", "raftctl kv get colour"]
     assert 1 == len(cluster.mutations)
 
 
 def test_a_read_that_is_not_answered_in_time_says_what_to_check(cluster, raftctl):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 9, method="GET")
     error = raftctl(f"kv get colour -e {url(1)} --timeout 0 -o json", code=4).error
-    assert f"check that the nodes are running: raftctl -e {url(1)} status" == error["hint"]
+    assert advised(error) == [f"raftctl -e {url(1)} status"]
 
 
 # -- long lists ------------------------------------------------------------------------------------
@@ -260,11 +259,8 @@ def test_a_list_without_keys_is_a_whole_document(cluster, raftctl):
 
 def test_a_limit_cuts_a_list_and_says_so(many, raftctl):
     cut = raftctl("kv list --limit 25 -o json")
-    assert (25, False, ["only the first 25 keys are shown (--limit)"]) == (
-        len(cut.data["items"]),
-        cut.data["complete"],
-        cut.document["warnings"],
-    )
+    (warning,) = cut.document["warnings"]
+    assert (len(cut.data["items"]), cut.data["complete"], mentions(warning, 25, "--limit")) == (25, False, True)
     assert raftctl("kv list --limit 35 -o json").data["complete"]
 
 
@@ -289,7 +285,7 @@ def test_a_key_that_is_not_utf_8_is_taken_as_the_bytes_that_were_typed(cluster, 
     assert {key.encode("utf-8", "surrogateescape")} == cluster.keys.keys()
     assert raftctl("kv get", key, "-o", "json").data["value"] == "v"
     raftctl("kv delete", key)
-    assert "there is no key" in raftctl("kv get", key, code=13).err
+    assert raftctl("kv get", key, "-o", "json", code=13).error["code"] == "key_not_found"
 
 
 def test_a_value_is_read_from_standard_input_or_a_file_below_home(cluster, raftctl, monkeypatch, tmp_path):

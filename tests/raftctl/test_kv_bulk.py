@@ -86,7 +86,8 @@ def test_an_export_is_imported_from_a_pipe(keys, raftctl, monkeypatch):
 def test_an_export_says_whether_it_is_of_one_moment(cluster, keys, raftctl, tmp_path):
     assert raftctl("kv export -o json --to", str(tmp_path / "one")).data["consistent"]
     cluster.hooks.append(lambda _request: cluster.nodes[1].update(committed=log_id(100 + len(cluster.requests))))
-    assert "may not be consistent" in raftctl("kv export --to", str(tmp_path / "two")).err
+    document = raftctl("kv export -o json --to", str(tmp_path / "two")).document
+    assert (document["data"]["consistent"], len(document["warnings"])) == (False, 1)
 
 
 def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raftctl, tmp_path):

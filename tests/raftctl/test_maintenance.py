@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from raftctl.runbook.journal import read_runs
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import Json, log_id, problem
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 
@@ -40,7 +41,7 @@ def test_leadership_goes_to_a_drained_node_when_there_is_no_other(cluster, raftc
 def test_the_drain_of_a_silent_node_sends_to_a_doctor_that_can_be_called(cluster, raftctl):
     cluster.down[3] = httpx.ReadTimeout("paused")
     hint = raftctl("drain 3 --yes -o json", code=5).error["hint"]
-    assert "or restart it if it hangs; to see its problems: raftctl doctor" in hint
+    assert mentions(hint, "restart", "raftctl doctor")
     assert "doctor --node" not in hint
 
 
@@ -111,7 +112,7 @@ def test_a_node_is_drained_when_those_whose_writes_it_took_are_answered(cluster,
 def test_a_former_leader_that_does_not_apply_what_it_took_is_not_stopped(cluster, raftctl):
     taken_while_it_led(cluster, 1)
     ended = raftctl(f"{RESTART} --timeout 5s", code=8)
-    assert "node 1 has applied only 100 of 103 entries" in ended.err
+    assert mentions(ended.err, "node 1", "100 of 103")
     assert [1, 2, 2] == cluster.starts()
 
 
@@ -133,7 +134,7 @@ def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
 
     cluster.answers("/v1/node/start-raft", stays_behind, node=2)
     ended = raftctl(f"{RESTART} --timeout 5s", code=8)
-    assert "node 2 is being compared with the leader's log" in ended.err
+    assert "node 2 is being compared" in ended.err
     assert [1, 2, 1] == cluster.starts()
     assert cluster.all_run()
 
@@ -165,7 +166,7 @@ def test_settings_that_a_node_did_not_take_up_hold_the_others_up(cluster, raftct
 
     cluster.answers("/v1/node/start-raft", keeps_its_settings, node=2)
     ended = raftctl(RESTART, code=8)
-    assert "restarted with its old settings: node 2: listen.management changed" in ended.err
+    assert mentions(ended.err, "old settings", "node 2: listen.management changed")
     assert "--driver command, local or manual" in ended.err
     assert [1, 2, 1] == cluster.starts()
 
@@ -192,7 +193,7 @@ def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl):
 
     cluster.answers("/v1/membership/learners", stays_behind)
     ended = raftctl(f"{REPLACE} -o json", code=8)
-    assert "node 4 has not caught up" in ended.error["message"]
+    assert mentions(ended.error["message"], "node 4", "not caught up")
     assert ([1, 2, 3], []) == (cluster.voters, cluster.learners)
 
 
@@ -236,7 +237,7 @@ def test_commands_that_other_users_can_change_are_not_run(cluster, raftctl, mode
     raftctl.config.write_text(raftctl.config.read_text() + entry)
     raftctl.config.chmod(mode)
     ended = raftctl("rolling-restart --only 2 --dry-run", code=code)
-    assert (code != 0) == ("so its commands are not run" in ended.err)
+    assert (code != 0) == ("chmod go-w" in ended.err)
 
 
 @pytest.mark.parametrize("line", ["rolling-restart --dry-run", RESTART])

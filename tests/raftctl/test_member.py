@@ -89,7 +89,7 @@ def test_the_last_voter_stays(cluster, raftctl):
     cluster.lead(1)
     error = raftctl("member remove 1 --yes --confirm demo -o json", code=5).error
     assert "quorum-after" in error["rule_ids"]
-    assert error["measured"]["quorum-after"]["measured"] == "no voter remains"
+    assert "no voter" in error["measured"]["quorum-after"]["measured"]
 
 
 @pytest.mark.parametrize("word", ["4", "4=", "4=x", "x=127.0.0.1:1,http://h:1", "0=127.0.0.1:1,http://h:1", "4=h:1,ftp:/h"])

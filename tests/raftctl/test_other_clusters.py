@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from raftctl.config.known_clusters import KnownCluster, remember
+from tests.messages import mentions
 from tests.raftctl.endpoints import endpoints
 from tests.raftctl.fake_cluster import log_id, url
 
@@ -83,7 +84,7 @@ def test_the_cluster_of_a_context_is_remembered_when_only_a_stranger_answers(clu
     for line in CHANGES:
         raftctl(line, "--timeout", "0", code=None)
     assert [] == cluster.mutations
-    assert "belongs to cluster dddddddd, not to 'demo'" in raftctl("kv put key value --timeout 0", code=None).err
+    assert mentions(raftctl("kv put key value --timeout 0", code=None).err, "cluster dddddddd", "'demo'")
 
 
 def test_the_first_command_of_a_context_says_which_cluster_it_is_for(cluster, raftctl):

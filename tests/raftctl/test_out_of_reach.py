@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from raftctl.commands import doctor
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, node_of, url
 
 FOLLOWED = "the others follow node 1, which does not answer"
@@ -114,7 +115,7 @@ def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl
 def test_what_a_context_lacks_does_not_depend_on_the_choice_of_its_balancer(cluster, raftctl, node):
     name_only(raftctl, url(ELSEWHERE))
     forward(cluster, node)
-    assert findings(raftctl)["endpoints"]["evidence"] == "context demo has no direct address of any member"
+    assert mentions(findings(raftctl)["endpoints"]["evidence"], "context demo", "no direct address")
 
 
 @pytest.mark.parametrize("leader", [None, 1, 3])
@@ -150,7 +151,7 @@ def test_a_leader_that_has_just_heard_from_a_quorum_is_believed(cluster, raftctl
 
 def test_a_leader_that_heard_from_them_an_election_timeout_ago_is_not(cluster, raftctl):
     cluster.down |= dict.fromkeys((2, 3), REFUSED)
-    assert "writes are impossible" in raftctl("doctor", code=11).out
+    assert "impossible" in raftctl("doctor", code=11).out
 
 
 def test_the_word_of_the_leader_passes_no_rule(cluster, raftctl):

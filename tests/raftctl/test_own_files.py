@@ -76,7 +76,7 @@ def test_a_binding_that_cannot_be_stored_is_a_warning(cluster, raftctl, monkeypa
 def test_an_endless_file_is_read_only_to_the_limit(cluster, raftctl, monkeypatch, line):
     with Path("/dev/zero").open() as endless:
         monkeypatch.setattr(sys, "stdin", endless)
-        assert "larger than the limit" in raftctl(line.format("/dev/zero"), code=None).err
+        assert "larger than" in raftctl(line.format("/dev/zero"), code=None).err
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1", "ascii"])

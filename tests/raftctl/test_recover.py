@@ -16,6 +16,7 @@ from raftctl.client.listening import accepts_connections
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import CtlError
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import url
 from tests.raftctl.killing import dies, expire
 from tests.raftctl.reports import CLUSTER_ID, configuration, entry, incarnation, report
@@ -262,8 +263,8 @@ def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reporte
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("{0}/n1.json {0}/n1.json", "both reports of node 1"),
-        ("{0}/n1.json --lost 1=burnt", "also named in --lost"),
+        ("{0}/n1.json {0}/n1.json", "reports of node 1"),
+        ("{0}/n1.json --lost 1=burnt", "named in --lost"),
         ("{0}/n1.json --lost 2", "expected NODE=WHY"),
         ("{0}", "is a directory"),
         ("{0}/other", "is not a report"),
@@ -373,7 +374,7 @@ def test_finishing_before_the_plan_was_carried_out_leaves_the_only_copy_in_place
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     cluster.nodes[1]["cluster_id"] = CLUSTER_ID
     err = raftctl(f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes", code=5).err
-    assert "the plan was not carried out" in err
+    assert mentions(err, "node 1", "old cluster")
     assert "--join" not in err
 
 

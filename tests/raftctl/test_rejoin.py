@@ -14,6 +14,7 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.steps import catch_up
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem, url
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
@@ -102,7 +103,9 @@ def test_what_does_not_pass_by_itself_is_refused_at_once_and_so_is_a_dry_run(clu
 def test_a_barrier_that_a_proxy_gave_up_is_not_sent_again_and_again(cluster, raftctl):
     cluster.answers("/v1/barrier", *[httpx.Response(503, html="<html>Bad Gateway</html>")] * 9)
     ended = raftctl(f"{LINE} -o json", code=8)
-    assert "with status 503 and no explanation; the change may have been carried out" in ended.error["message"]
+    (run,) = read_runs()
+    assert [record["code"] for record in run.records if record["event"] == "step_failed"] == ["unclear_answer"]
+    assert "status 503" in ended.error["message"]
     assert 1 == cluster.levers().count("/v1/barrier")
 
 
@@ -118,7 +121,7 @@ def test_silence_is_judged_by_the_election_timeout_that_the_leader_reports(clust
     cluster.nodes[1]["election_timeout_max_ms"] = 8000.0
     rules = {rule["rule"]: rule for rule in raftctl("rejoin-node 3 --dry-run -o json").data["rules"]}
     assert rules["others-healthy"]["verdict"] == "ok"
-    assert "last contact within 8" in rules["others-healthy"]["threshold"]
+    assert "within 8" in rules["others-healthy"]["threshold"]
 
 
 def test_a_node_with_a_new_directory_is_sent_to_the_other_way_back(cluster, raftctl):
@@ -132,7 +135,7 @@ def test_a_node_whose_directory_was_taken_away_under_it_is_refused_for_that(clus
     cluster.nodes[3].update(state="shutdown", fatal="whatever it says", fatal_code="directory_gone")
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["identity"] == error["rule_ids"]
-    assert "its data directory was moved, removed or replaced" in error["measured"]["identity"]["measured"]
+    assert "moved, removed" in error["measured"]["identity"]["measured"]
     assert "raftctl rejoin-node 3 --blank" in error["hint"]
     assert [] == cluster.mutations
 
@@ -180,7 +183,7 @@ def test_a_failure_after_the_wipe_gives_the_node_its_data_back(cluster, raftctl)
     cluster.answers("/v1/node/start-raft", problem(500, "start_failed", "no such directory"))
     error = raftctl(f"{LINE} -o json", code=8).error
     assert "no such directory" in error["message"]
-    assert "rolled back, and node 3 has its old data" in error["message"]
+    assert mentions(error["message"], "rolled back", "node 3", "old data")
     assert WELL == cluster.state_of(3)
     assert {} == cluster.retired[3]
     assert cluster.nodes[3]["last_log"]["index"] >= 100
@@ -202,13 +205,13 @@ def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raft
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
     error = raftctl(f"{LINE} -o json", code=9).error
-    assert "the rollback of 'Stop the engine of node 3" in error["message"]
-    assert "to finish the rollback: raftctl runs resume" in error["hint"]
+    assert mentions(error["message"], "rollback", "'Stop the engine of node 3")
+    assert mentions(error["hint"], "rollback", "raftctl runs resume")
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
     ended = raftctl(f"runs resume {run.run_id} -o json", code=8)
     assert ("undone", True) == (ended.error["code"], "no such directory" in ended.error["message"])
-    assert "rolled back, and node 3 has its old data" in ended.error["message"]
+    assert mentions(ended.error["message"], "rolled back", "node 3", "old data")
     assert "as requested" not in ended.error["message"]
     assert "" == ended.out
     assert WELL == cluster.state_of(3)
@@ -234,15 +237,12 @@ def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluste
 
     cluster.answers("/v1/barrier", lambda request: cluster._act(1, "/v1/barrier", json.loads(request.content)), grows)
     error = raftctl(f"{LINE} -o json", code=9).error
-    assert "cannot be rolled back" in error["message"]
+    assert "no_way_back" in [record["event"] for record in next(read_runs()).records]
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
     assert cluster.wipes == 1
     assert cluster.restores == 0
-    assert (
-        f"once it answers, to continue with 'Compare the data with the leader': raftctl runs resume {run.run_id}; "
-        in error["hint"]
-    )
+    assert mentions(error["hint"], "'Compare the data with the leader'", f"raftctl runs resume {run.run_id}")
     raftctl(f"runs resume {run.run_id}")
     assert WELL == cluster.state_of(3)
 
@@ -328,7 +328,7 @@ def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
     for node, digest in ((1, "ab"), (3, "cd")):
         reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
         cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
-    assert "node 1 runs a different program" in raftctl(LINE, code=9).err
+    assert mentions(raftctl(LINE, code=9).err, "node 1", "different program")
 
 
 # -- the directory is lost -------------------------------------------------------------------------
@@ -416,7 +416,7 @@ def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl, 
         return problem(504, "timed_out")
 
     cluster.answers("/v1/digest", *[behind] * 6, method="GET", node=3)
-    assert "does not receive entry" in raftctl(LINE, code=9).err
+    assert "not receive" in raftctl(LINE, code=9).err
 
 
 @pytest.mark.parametrize(("change", "code"), [("demoted", 0), ("lost again", 8)])

@@ -11,10 +11,12 @@ import pytest
 from raft_engine.management.routes.table import ENDPOINTS
 from raftctl.actions.roles import ROLES
 from raftctl.advice import Command
+from raftctl.checks.advice import NOT_YET
 from raftctl.checks.runs import command_of
 from raftctl.client.cluster_client import _READ_THAT_NEEDS
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.past_runs import PAST_RUNS_KEY
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.killing import the_run
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
@@ -66,7 +68,7 @@ def test_a_rehearsed_resume_shows_the_rules_that_refuse_it(cluster, raftctl, kil
     plan = raftctl(f"runs resume {the_run().run_id} --dry-run -o json", code=5).data
     assert {"rule": "quorum-stays", "verdict": "fail"}.items() <= plan["rules"][0].items()
     fix = next(one["fix"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "unfinished-runs")
-    assert "would be refused now" in fix
+    assert NOT_YET in fix
 
 
 def test_a_resume_is_rehearsed_while_no_node_answers(cluster, raftctl, killer):
@@ -97,7 +99,7 @@ def test_a_run_that_a_colleague_has_finished_is_closed_and_changes_nothing(clust
     levers = cluster.levers()
     result = raftctl(f"{then.format(run=run)} -o json").data
     assert (result["changed"], cluster.levers(), the_run().outcome) == (False, levers, "finished_elsewhere")
-    assert f"run {run} was finished by run {other}" in result["message"]
+    assert mentions(result["message"], run, "finished", other)
     raftctl(f"runs resume {run}")
     raftctl(f"runs abort {run}", code=5)
 
@@ -121,7 +123,7 @@ def test_a_run_that_a_colleague_has_taken_over_is_not_resumed(cluster, raftctl, 
     killer.kills(REJOIN, "before barrier")
     cluster.answers("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
     colleague(f"{REJOIN} --override no-lock", code=9)
-    assert "was taken over by" in killer.go_on("resume", code=5).error["message"]
+    assert "taken over" in killer.go_on("resume", code=5).error["message"]
     assert (the_run().outcome, cluster.wipes) == ("taken_over", 1)
 
 

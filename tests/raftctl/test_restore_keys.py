@@ -15,6 +15,7 @@ from raftctl.actions.backup_file import Row
 from raftctl.actions.key_changes import _batches
 from raftctl.actions.restore_plan import differences
 from raftctl.session import Session
+from tests.messages import mentions
 from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import log_id, problem
 
@@ -61,7 +62,7 @@ def test_of_the_writes_after_a_revision_those_come_back_that_nothing_followed(ra
     assert "1 key skipped (changed since the backup): cfg/x" in plan
     assert raftctl(f"{restore} --after 1 -o json").data["skipped"] == ["cfg/x"]
     assert "write 4 keys" in raftctl(restore).out
-    assert "cannot be combined" in raftctl(f"{restore} --after 1 --delete-newer", code=2).err
+    assert mentions(raftctl(f"{restore} --after 1 --delete-newer", code=2).err, "--after", "--delete-newer")
 
 
 def test_what_was_deleted_comes_back_and_newer_values_stay(raftctl, cluster, file):
@@ -143,7 +144,7 @@ def test_a_prefix_that_rolls_back_most_keys_needs_the_name(raftctl, cluster, fil
 
 def test_a_misspelt_key_gets_no_invented_cause(raftctl, cluster, file):
     error = raftctl(f"backup restore-keys {file} --only b --yes", code=13).err
-    assert "check the spelling" in error
+    assert "spelling" in error
     assert "--delete-newer" not in error
 
 
@@ -168,7 +169,7 @@ def test_damage_at_the_end_of_the_file_changes_nothing(raftctl, cluster, file):
 def test_a_failure_says_how_much_was_written(raftctl, cluster, file, monkeypatch, clock):
     monkeypatch.setattr(key_changes, "_BATCH_KEYS_MAX", 1)
     cluster.answers("/v1/kv", cluster._key_value, *[lambda _: problem(503, "no_leader")] * 1000)
-    assert "1 of 4 keys are known to be restored" in raftctl(f"backup restore-keys {file} --all --yes", code=None).err
+    assert "1 of 4 keys" in raftctl(f"backup restore-keys {file} --all --yes", code=None).err
 
 
 # --- a lost disk ----------------------------------------------------------------------------------

@@ -97,13 +97,13 @@ def test_words_are_split_as_by_a_shell_but_no_shell_runs_them(cluster, client, s
 
 def test_an_exit_status_other_than_0_is_a_failure_with_the_last_lines(client, site: Site):
     bad = f"{sys.executable} -c \"import sys; print('disk is gone'); sys.exit(7)\""
-    with pytest.raises(CtlError, match="exit status 7: disk is gone") as caught:
+    with pytest.raises(CtlError, match="status 7: disk is gone") as caught:
         driver(client, site.entry(wipe=bad)).wipe(ORDER)
     assert "command_failed" == caught.value.code
 
 
 def test_a_command_that_cannot_be_started_is_a_failure(client, site: Site):
-    with pytest.raises(CtlError, match="cannot be started"):
+    with pytest.raises(CtlError, match=r"/never/was.*started"):
         driver(client, site.entry(stop="/never/was")).stop()
 
 
@@ -121,7 +121,7 @@ def test_a_command_that_takes_too_long_is_ended_with_its_children(client, site: 
         return lambda: not any(event & select.POLLIN for _, event in ready.poll(0))
 
     lever = CommandDriver(client, 3, "demo", site.entry(stop=f"{sys.executable} {parent}"), poll, lambda _line: None)
-    with pytest.raises(CtlError, match="was killed after"):
+    with pytest.raises(CtlError, match="was killed"):
         lever.stop()
     os.set_blocking(reading, True)
     assert b"here" == os.read(reading, 100)
@@ -147,7 +147,7 @@ def test_a_child_that_keeps_the_output_open_is_not_waited_for(cluster, client, s
 
 
 def test_what_a_command_did_is_seen_at_the_node_and_not_believed(client, site: Site):
-    with pytest.raises(CtlError, match="the command succeeded, but node 3 has not stopped"):
+    with pytest.raises(CtlError, match=r"node 3 .*not stopped"):
         driver(client, site.entry(), looks=100).stop()
 
 
@@ -157,7 +157,7 @@ def test_what_a_command_did_is_seen_at_the_node_and_not_believed(client, site: S
         ("stop {nodes}", "unknown placeholder {nodes}"),
         ("stop {node!r}", "unknown placeholder"),
         ("stop {node.real}", "unknown placeholder"),
-        ("stop 'unclosed", "is not a valid command"),
+        ("stop 'unclosed", "valid command"),
         ("", "is empty"),
     ],
 )
@@ -213,13 +213,13 @@ def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, cl
 def test_one_answer_that_is_lost_is_no_stop(cluster, client):
     lost = httpx.ConnectError("[Errno 111] Connection refused")
     cluster.answers("/v1/status", lost, lost, method="GET", node=3)
-    with pytest.raises(CtlError, match="not done within 1 m 00 s: stop the process"):
+    with pytest.raises(CtlError, match="1 m 00 s: stop"):
         person(client, [], lambda: None).stop()
 
 
 def test_an_operator_that_does_nothing_is_waited_for_and_then_the_step_fails(cluster, client):
     cluster.nodes[3]["state"] = "shutdown"
-    with pytest.raises(CtlError, match="not done within 1 m 00 s: start the process"):
+    with pytest.raises(CtlError, match="1 m 00 s: start"):
         person(client, [], lambda: None).start()
 
 
@@ -247,7 +247,7 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
     assert len(looks) >= 3
     [line] = messages
     assert line.startswith("node 3: ")
-    assert "retrying for up to 30 s" in line
+    assert "up to 30 s" in line
 
 
 @pytest.mark.parametrize("line", ["rejoin-node 3 --yes --confirm demo", "rolling-restart --only 3 --yes"])

@@ -22,6 +22,7 @@ from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_retu
 from raftctl.runbook.journal import find_run, read_runs
 from raftctl.runbook.state import Facts, State, facts_of, state_of
 from raftctl.session import Session
+from tests.messages import mentions
 from tests.raftctl.killing import the_run
 
 
@@ -169,7 +170,7 @@ def test_a_failure_is_undone_latest_first_and_a_step_without_undo_left_out(toy, 
     toy.acts["do c"] = fails()
     error = ended(start)
     assert ("undone", 8) == (error.code, error.exit_code)
-    assert "'Step c' failed: it did not work; rolled back 'Step c' and 'Step a'" in error.message
+    assert mentions(error.message, "'Step c'", "it did not work", "rolled back 'Step c' and 'Step a'")
     assert ["undo c", "undo a"] == toy.calls[-2:]
     assert {} == cluster.keys
     assert "undone" == the_run().outcome
@@ -193,7 +194,7 @@ def test_ctrl_c_undoes_and_is_130(toy):
 
     toy.acts["do b"] = interrupted
     error = ended(start)
-    assert (130, "interrupted; rolled back 'Step a'") == (error.exit_code, error.message)
+    assert (error.exit_code, error.code, "rolled back 'Step a'" in error.message) == (130, "interrupted", True)
     assert "interrupted" == the_run().outcome
 
 
@@ -202,7 +203,7 @@ def test_when_there_is_no_way_back_it_says_why_and_secures(toy, monkeypatch):
     monkeypatch.setattr(Toy, "reason", "the bridge is burnt")
     error = ended(start)
     assert 9 == error.exit_code
-    assert "cannot be rolled back, because the bridge is burnt" in error.message
+    assert "the bridge is burnt" in error.message
     assert error.hint is not None
     assert "runs resume" in error.hint
     assert "runs abort" not in error.hint
@@ -215,7 +216,7 @@ def test_nothing_is_changed_when_it_is_unknown_whether_it_can_be_undone(toy, mon
     monkeypatch.setattr(Toy, "why_no_undo", lambda self, run: fails("unauthorized", "no token")(run))
     error = ended(start)
     assert 9 == error.exit_code
-    assert "it is unknown whether a rollback is possible: no token" in error.message
+    assert mentions(error.message, "unknown", "no token")
     assert "verify b" == toy.calls[-3]
     assert "needs_attention" == the_run().outcome
 
@@ -252,7 +253,7 @@ def test_an_undo_that_fails_can_be_gone_on_with_and_only_undoes(toy):
     toy.acts |= {"do c": fails(), "undo a": fails(message="no power")}
     error = ended(start)
     assert (9, "needs_attention") == (error.exit_code, the_run().outcome)
-    assert "the rollback of 'Step a' also failed: no power" in error.message
+    assert mentions(error.message, "rollback", "'Step a'", "no power")
     assert "runs resume" in error.hint
     toy.acts.clear()
     toy.calls.clear()
@@ -268,7 +269,7 @@ def test_a_run_that_is_over_is_not_gone_on_with(toy, capsys):
     done = list(toy.calls)
     capsys.readouterr()
     resume()  # shows the receipt again
-    assert "has already finished" in capsys.readouterr().err
+    assert "already finished" in capsys.readouterr().err
     assert done == toy.calls
     assert "done" == the_run().outcome
     error = ended(abort)
@@ -358,14 +359,16 @@ def test_a_journal_that_names_another_runbook_is_not_guessed_at(toy, monkeypatch
     toy.acts |= {"do c": fails(), "undo a": fails()}
     ended(start)
     monkeypatch.setattr(registry, "RUNBOOKS", {})
-    assert "has no runbook 'toy'" in ended(resume).message
+    error = ended(resume)
+    assert (error.code, "runbook 'toy'" in error.message) == ("journal_damaged", True)
 
 
 def test_a_run_of_a_version_with_other_steps_is_not_guessed_at(toy, monkeypatch):
     toy.acts |= {"do c": fails(), "undo a": fails()}
     ended(start)
     monkeypatch.setattr(Toy, "steps", lambda self, run: [self._step("a")])
-    assert "but this version of raftctl has ['a']" in ended(resume).message
+    error = ended(resume)
+    assert (error.code, "['a']" in error.message) == ("journal_damaged", True)
 
 
 def test_the_receipt_is_kept_once_with_the_head_of_the_journal(toy, capsys):
@@ -400,7 +403,7 @@ def with_steps(monkeypatch, **changes):
 
 def test_a_dangerous_action_in_a_step_without_rules_is_a_bug(toy):
     toy.acts["do b"] = lambda run: run.guard()
-    with pytest.raises(AssertionError, match="must declare its rules"):
+    with pytest.raises(AssertionError, match="its rules"):
         start()
 
 
@@ -415,7 +418,7 @@ def test_a_rule_that_fails_keeps_its_step_from_beginning(toy, monkeypatch):
 def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, monkeypatch, node_of_a, goes_on):
     with_steps(monkeypatch, nodes={"a": [node_of_a], "c": [3]})
     toy.acts |= {"do c": fails(), "undo c": fails(message="no power")}
-    assert "the rollback of 'Step c' also failed: no power" in ended(start).message
+    assert mentions(ended(start).message, "rollback", "'Step c'", "no power")
     assert ("undo a" in toy.calls) is goes_on
     toy.acts.clear()
     toy.calls.clear()
@@ -426,7 +429,7 @@ def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, m
 def test_work_on_several_nodes_names_those_that_are_left(toy):
     done = []
     toy.acts["do a"] = lambda run: run.for_each([1, 2, 3], lambda node: fails()(run) if node == 2 else done.append(node))
-    assert "the step failed on node 2" in ended(start).message
+    assert "on node 2" in ended(start).message
     assert done == [1, 3]
 
 

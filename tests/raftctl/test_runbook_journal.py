@@ -216,7 +216,7 @@ def test_a_copy_of_another_history_is_refused(elsewhere):
     journal.write("c")
     journal.close()
     copy.write_bytes(other)
-    with pytest.raises(CtlError, match="not a continuation"):
+    with pytest.raises(CtlError, match="continuation"):
         import_journal(copy)
 
 

@@ -17,6 +17,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook import lock as lock_module
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock, read_lock
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import problem, url
 
 PATH = "/v1/kv/raftctl/lock"
@@ -136,8 +137,9 @@ def test_an_operator_whose_clock_is_wrong_neither_takes_a_lock_nor_loses_his(clu
     right = json.loads(cluster.keys[KEY][0])["expires_at"]
     ahead(cluster, seconds)  # seen from a machine whose clock is wrong
     cluster.rewrite_lock(expires_at=(dt.datetime.fromisoformat(right) + dt.timedelta(seconds=seconds)).isoformat())
-    with pytest.raises(CtlError, match="locked by run one"):
+    with pytest.raises(CtlError, match="run one") as caught:
         held_by(client, "two")
+    assert caught.value.code == "locked"
     cluster.keys.clear()
     held_by(client, "two")
     until = dt.datetime.fromisoformat(json.loads(cluster.keys[KEY][0])["expires_at"])
@@ -218,11 +220,8 @@ def test_no_other_run_is_blamed_for_a_lock_that_a_proxy_may_have_taken(cluster, 
     with pytest.raises(CtlError) as caught:
         ClusterLock(client, "one", "rejoin-node").take()
     assert (caught.value.code, int(caught.value.exit_code)) == ("unclear_answer", 7)
-    assert (
-        f"{url(1)} answered PUT with status 502 and no explanation; the change may have been carried out"
-        in caught.value.message
-    )
-    assert "the cluster lock may have been acquired, and expires within 120 s" in caught.value.message
+    assert mentions(caught.value.message, url(1), "PUT", 502)
+    assert mentions(caught.value.message, "cluster lock", "120 s")
 
 
 def test_a_run_takes_over_what_its_dead_process_left_only_on_this_machine(cluster, client):

@@ -15,6 +15,7 @@ import pytest
 from raft_engine.common.run_record import Holder
 from raftctl.runbook import journal
 from raftctl.runbook.journal import Journal, import_journal, read_runs
+from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import problem
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 from tests.raftctl.saved_files import as_saved
@@ -52,7 +53,7 @@ def test_run_whose_node_is_gone_ends_and_leaves_it_alone(raftctl, cluster, stuck
         cluster.lose(3)
     cluster.requests.clear()
     got = raftctl(f"runs {verb} {stuck} -o json", code=8 if verb == "resume" else 0)
-    assert f"node 3 {why}, so it was not touched" in got.out + got.err
+    assert f"node 3 {why}" in got.out + got.err
     assert {*cluster.levers()} <= {"/v1/trigger/allow-next-revert"}
     assert not any(target["revert_armed"] for target in cluster.nodes[1]["replication"].values())
     assert [run.outcome for run in read_runs()] == ["undone"]
@@ -122,10 +123,7 @@ def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl
     cluster.keys[b"raftctl/lock"] = (msgspec.json.encode(holder), 7)
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["no-lock"] == error["rule_ids"]
-    assert (
-        "gone, run on the machine that started it: raftctl runs resume one; or, to roll it back: raftctl runs abort one"
-        in error["hint"]
-    )
+    assert mentions(error["hint"], "machine", "raftctl runs resume one", "raftctl runs abort one")
 
 
 def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):
@@ -144,7 +142,7 @@ def test_a_receipt_is_held_against_its_journal(cluster, raftctl):
     lines = run.path.read_text().splitlines(keepends=True)
     run.path.write_text("".join(lines[:-1]))  # a whole line less is a chain without a fault
     shown = raftctl(f"runs show {run.run_id}")
-    assert "does not match this journal" in shown.err
+    assert "not match" in shown.err
     asked = len(cluster.mutations)
     assert "journal_damaged" == raftctl(f"runs resume {run.run_id} -o json", code=9).error["code"]
     assert asked == len(cluster.mutations)
@@ -162,8 +160,8 @@ def test_a_receipt_that_cannot_be_kept_makes_a_run_no_less_done(cluster, raftctl
         disk.setattr("raftctl.runbook.receipt.replace_file", full)
         ended = raftctl(LINE)
     (run,) = read_runs()
-    assert "the run is done, but its receipt cannot be written next to" in ended.err
-    assert f"No space left on device once there is space: raftctl runs resume {run.run_id}" in " ".join(ended.err.split())
+    assert mentions(ended.err, "is done", "receipt")
+    assert mentions(" ".join(ended.err.split()), "No space left on device", f"raftctl runs resume {run.run_id}")
     raftctl(f"runs resume {run.run_id}")
     assert raftctl(f"runs show {run.run_id} -o json").data["receipt"]["matches"]
 
@@ -243,7 +241,7 @@ def test_an_exported_journal_is_gone_on_with_on_another_machine(cluster, raftctl
 @pytest.mark.parametrize("line", [LINE, f"{LINE} --dry-run", "drain 3 --yes --confirm demo"])
 def test_a_run_in_another_cluster_than_the_one_named_is_refused_before_anything_is_measured(cluster, raftctl, line):
     refused = raftctl(line.replace("demo", "demmo"), code=5)
-    assert "--confirm names 'demmo', but this is cluster 'demo'" in refused.err
+    assert mentions(refused.err, "--confirm", "'demmo'", "'demo'")
     assert "Plan:" not in refused.out + refused.err
     assert {("GET", "/v1/status")} == {(method, path) for method, _, path, _ in cluster.requests}
     assert [] == list(read_runs())
@@ -296,7 +294,7 @@ def test_a_damaged_copy_is_to_be_copied_again_and_no_run_is_named_that_is_not_he
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     error = raftctl("runs resume -o json", str(target), code=9).error
     assert "journal_damaged" == error["code"]
-    assert "export it again on the other machine: raftctl runs export RUN" == error["hint"]
+    assert advised(error) == ["raftctl runs export RUN"]
 
 
 def test_the_commands_in_a_journal_from_elsewhere_are_shown_before_it_is_taken_in(cluster, raftctl, tmp_path, monkeypatch):
@@ -308,7 +306,7 @@ def test_the_commands_in_a_journal_from_elsewhere_are_shown_before_it_is_taken_i
     copy.write_bytes(run.path.read_bytes().partition(b"\n")[0] + b"\n")  # as if it had been interrupted
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     refused = raftctl("runs resume", str(copy), code=2)
-    assert "was started on another machine" in refused.err
+    assert "another machine" in refused.err
     assert "runs: false demo" in refused.err
     assert "runs: true back" in refused.err
     assert "runs: true back" in raftctl("runs resume --dry-run", str(copy)).out

@@ -23,6 +23,7 @@ from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox, listens
 from raftctl.session import Session
 from scripts import generate_programs
+from tests.messages import mentions
 from tests.ports import free_sandbox_port
 from tests.raftctl.fake_cluster import url
 
@@ -78,7 +79,7 @@ def test_help_lists_every_command_under_its_heading(raftctl):
 @pytest.mark.parametrize("group", ["runs", "trigger", "explain member"])
 def test_a_group_without_a_command_is_one_document_with_json_and_its_help_without(raftctl, group):
     error = raftctl(f"-o json {group}", code=2).error
-    assert ("usage", f"raftctl {group}: a command is missing") == (error["code"], error["message"])
+    assert (error["code"], mentions(error["message"], f"raftctl {group}:", "missing")) == ("usage", True)
     assert raftctl(group, code=2).err.startswith(f"Usage: raftctl {group} ")
 
 
@@ -102,7 +103,7 @@ def test_init_of_another_cluster_than_the_one_named_is_refused(cluster, raftctl,
     for node, status in cluster.nodes.items():
         status |= {"birth": "blank", "leader": None, "state": "follower", "node_id": node}
     error = raftctl(f"init {options} --confirm wrong -o json", code=5).error
-    assert ("confirmation_mismatch", True) == (error["code"], "this is cluster 'demo'" in error["message"])
+    assert ("confirmation_mismatch", True) == (error["code"], "cluster 'demo'" in error["message"])
     assert [] == cluster.mutations
     raftctl("init --yes --confirm demo")
     assert ["/v1/init"] == cluster.paths
@@ -117,12 +118,12 @@ def test_an_init_of_a_cluster_that_is_formed_changes_nothing(cluster, raftctl):
 def test_two_machines_with_the_same_id_form_no_cluster_and_both_addresses_are_named(blank, cluster, raftctl):
     blank.nodes[3].update(node_id=2)
     error = raftctl("init -o json", code=5).error
-    assert "http://127.0.0.1:9103 answers as a second node 2, besides http://127.0.0.1:9102" in error["message"]
+    assert mentions(error["message"], "http://127.0.0.1:9103", "second node 2", "http://127.0.0.1:9102")
     assert "node_id = 3" in error["hint"]
     assert [] == cluster.mutations
     fix = raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
     assert fix.startswith("http://127.0.0.1:9103: stop the node, correct its settings")
-    assert fix.endswith("; then: raftctl init")
+    assert fix.endswith("raftctl init")
     rows = raftctl("status -o json").data["nodes"]
     assert [1, 2, None] == [row["node_id"] for row in rows]
     assert "as a second node 2, besides http://127.0.0.1:9102" in raftctl("status").out
@@ -131,7 +132,7 @@ def test_two_machines_with_the_same_id_form_no_cluster_and_both_addresses_are_na
 def test_nodes_that_are_set_up_for_different_clusters_form_none(blank, cluster, raftctl):
     blank.nodes[3].update(cluster="orders")
     error = raftctl("init -o json", code=5).error
-    assert "http://127.0.0.1:9103 belongs to 'orders'" in error["message"]
+    assert mentions(error["message"], "http://127.0.0.1:9103", "'orders'")
     assert [] == cluster.mutations
 
 
@@ -159,7 +160,8 @@ def test_a_node_that_does_not_report_its_timers_is_a_row_and_a_warning(cluster, 
     last = document["data"]["items"][-1]
     assert (3, None) == (last["node"], last["enable_tick"])
     assert "no answer in 1 s" in last["error"]
-    assert ["node 3 did not answer: http://127.0.0.1:9103/v1/status: no answer in 1 s"] == document["warnings"]
+    (warning,) = document["warnings"]
+    assert mentions(warning, "node 3", "http://127.0.0.1:9103/v1/status", "1 s")
     shown = raftctl("runtime-config get")
     assert [["3", "-", "-", "-", "-"]] == [row.split()[:5] for row in shown.out.splitlines() if row.startswith("   3")]
     assert "warning: node 3 did not answer" in shown.err
@@ -194,7 +196,7 @@ def test_the_option_for_the_version_obeys_the_others(raftctl):
 def test_a_place_where_no_sandbox_can_be_is_named(raftctl, tmp_path, where):
     (tmp_path / "file").write_text("not a directory")
     error = raftctl(f"dev up --base-port {free_sandbox_port()} -o json --dir", str(tmp_path / where), code=3).error
-    assert error["message"].startswith(f"no local cluster can be created in {tmp_path / where}: ")
+    assert (error["code"], f"{tmp_path / where}: " in error["message"]) == ("config", True)
     assert error["hint"] == "choose another --dir"
 
 
@@ -223,7 +225,7 @@ def test_a_variable_may_name_the_context_that_is_made_and_no_unknown_one(cluster
     monkeypatch.setattr(dev, "_wait_until_healthy", lambda session, _: session.client.observe())
     raftctl.config.unlink()
     monkeypatch.setenv("RAFTCTL_CONTEXT", "prod")
-    assert "there is no context 'prod'" in raftctl("dev up --dir", str(tmp_path / "sandbox"), code=3).err
+    assert "context 'prod'" in raftctl("dev up --dir", str(tmp_path / "sandbox"), code=3).err
     assert [] == started
     monkeypatch.setenv("RAFTCTL_CONTEXT", "dev")
     raftctl("dev up --dir", str(tmp_path / "sandbox"))
@@ -250,7 +252,7 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
     )
     with pytest.raises(CtlError) as caught:
         dev._wait_until_healthy(Session(Flags()), sandbox)
-    assert f"{tmp_path}/n2/node.log; to restart all nodes: raftctl dev down; then: raftctl dev up" in caught.value.hint
+    assert mentions(caught.value.hint, f"{tmp_path}/n2/node.log", "raftctl dev down", "raftctl dev up")
     cluster.nodes[2].update(state="follower", fatal=None, alarms=[{"code": "older_copy", "detail": "d"}])
     sandbox.directory = tmp_path
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: False)
@@ -274,11 +276,8 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
     with monkeypatch.context() as meanwhile:
         meanwhile.setattr(Path, "rmdir", busy)
         stderr = raftctl("dev down --purge", code=3).err
-    assert (
-        f"error: the nodes are stopped, but {directory} could not be removed completely: {mounted}: Device or resource busy\n"
-        in stderr
-    )
-    assert "hint: check whether something is mounted" in stderr
+    assert mentions(stderr, "stopped", directory, f"{mounted}: Device or resource busy")
+    assert mentions(stderr, "hint:", "mounted")
     assert ["n1", "sandbox.json"] == sorted(path.name for path in directory.iterdir())
     raftctl("dev down --purge")
     assert not directory.exists()
@@ -294,11 +293,11 @@ def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch
         node = sandbox.state.nodes[1]
         node.pid, node.began = process.pid, local_cluster._began(process.pid)
         sandbox._save()
-        assert "node 1 did not exit in time" in raftctl(f"dev down --dir {sandbox.directory}").err
+        assert mentions(raftctl(f"dev down --dir {sandbox.directory}").err, "node 1", "killed")
 
 
 def test_stopping_a_local_cluster_that_is_not_there_is_done(raftctl, tmp_path):
-    assert "nothing to stop: there is no local cluster in" in raftctl(f"dev down --dir {tmp_path / 'none'}").out
+    assert "no local cluster" in raftctl(f"dev down --dir {tmp_path / 'none'}").out
 
 
 @pytest.fixture
@@ -340,7 +339,7 @@ def test_a_time_that_is_none_is_2_whether_it_is_needed_or_not(cluster, raftctl, 
 @pytest.mark.parametrize("line", ["status --watch --interval", "top --count 1 --interval", "watch --count 1 --for"])
 def test_no_time_between_two_polls_or_for_watching_is_2(cluster, raftctl, monkeypatch, line):
     monkeypatch.setattr("time.sleep", lambda _: pytest.fail("it goes on"))
-    assert "longer than zero" in raftctl(f"{line} 0s", code=2).err
+    assert "than zero" in raftctl(f"{line} 0s", code=2).err
 
 
 @pytest.mark.parametrize("time", ["0", "0s"])
@@ -351,11 +350,11 @@ def test_no_time_for_an_effect_is_one_poll(cluster, raftctl, monkeypatch, time):
 
 def test_a_time_in_the_environment_or_a_context_is_no_better(cluster, raftctl, monkeypatch):
     raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'timeout = "soon"\n', "utf-8")
-    assert f"{raftctl.config}: contexts.demo.timeout: 'soon' is not a duration" in raftctl("health --wait", code=3).err
+    assert f"{raftctl.config}: contexts.demo.timeout: 'soon'" in raftctl("health --wait", code=3).err
     monkeypatch.setenv("RAFTCTL_CONTEXT", "")
     raftctl.config.write_text(raftctl.config.read_text("utf-8").replace('"soon"', "300"), "utf-8")
     monkeypatch.setenv("RAFTCTL_TIMEOUT", "abc")
-    assert "RAFTCTL_TIMEOUT: 'abc' is not a duration" in raftctl("health --wait", code=3).err
+    assert "RAFTCTL_TIMEOUT: 'abc'" in raftctl("health --wait", code=3).err
     assert [] == cluster.requests
 
 

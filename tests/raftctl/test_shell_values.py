@@ -25,6 +25,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import CommandDriver, words_of
 from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.shell_values import fill_parameters
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import url
 
 DOCS = Path(__file__).parents[2] / "docs" / "runbooks.md"
@@ -121,7 +122,7 @@ def test_a_program_without_a_shell_gets_the_value_itself():
 
 @pytest.mark.parametrize("name", ["a; reboot", "$(reboot)", "`reboot`", "--help", "a\nb", "a'b"])
 def test_the_name_that_a_node_gives_its_cluster_is_no_command(ssh, name):
-    with pytest.raises(CtlError, match="has characters that a shell interprets"):
+    with pytest.raises(CtlError, match="shell interprets"):
         driver(NodeEntry(driver="command", stop="stop {cluster}", wipe="wipe", start="start"), name)
 
 
@@ -130,7 +131,7 @@ def test_a_directory_that_a_node_names_is_no_command(ssh):
     entry = NodeEntry(driver="command", stop="x", start="x", wipe=f"echo {quoted}", restore="x {retired}")
     order = WipeOrder(recover_until=LogId(2, 1, 101), engine_run=None, reason="")
     assert "/retired-20260101T000000Z" == driver(entry).wipe(order)
-    with pytest.raises(CtlError, match="has characters that a shell interprets"):
+    with pytest.raises(CtlError, match="shell interprets"):
         driver(entry).restore("$(reboot)/retired-20260101T000000Z")
 
 
@@ -193,5 +194,5 @@ def test_the_options_of_ssh_are_no_part_of_the_script():
 def test_a_parameter_that_two_shells_would_interpret_is_refused_before_the_first_step(cluster, raftctl, ssh):
     command = "ssh n{node} \"sudo sh -c 'systemctl {x}'\""
     error = run_step(raftctl, ssh, command, "a; b", code=3).err
-    assert "line 6: step 1: run: {x} passes through two shells, which would interpret ';' in 'a; b'" in error
+    assert mentions(error, "line 6: step 1: run: {x}", "two shells", "';'", "'a; b'")
     assert [] == calls(ssh)

@@ -27,6 +27,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.lock import ClusterLock
 from raftctl.session import Session
+from tests.messages import advised
 from tests.raftctl.fake_cluster import problem, url
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
@@ -231,7 +232,7 @@ def test_going_on_with_a_run_says_what_was_sent_when_it_is_interrupted_before_it
     (run,) = read_runs()
     cluster.answers("/v1/kv/raftctl/lock", interrupted, method="PUT")
     error = raftctl(f"runs resume {run.run_id} -o json", code=130).error
-    assert f"check with: raftctl runs show {run.run_id}" == error["hint"]
+    assert advised(error) == [f"raftctl runs show {run.run_id}"]
 
 
 def test_an_interrupt_after_the_answer_changes_no_code(cluster, raftctl, monkeypatch):

@@ -7,6 +7,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
@@ -71,8 +72,8 @@ def test_what_is_about_others_does_not_wait_for_a_slow_node(cluster, slow, raftc
 def test_a_node_that_hangs_is_refused_after_the_full_request_timeout(cluster, raftctl):
     cluster.down[3] = httpx.ReadTimeout("paused")
     error = raftctl("rejoin-node 3 --yes --confirm demo -o json", code=5).error
-    assert f"node 3 does not answer: {url(3)}/v1/status: no answer in 5 s" in error["measured"]["identity"]["measured"]
-    assert "start or restart its process" in error["hint"]
+    assert mentions(error["measured"]["identity"]["measured"], "node 3", f"{url(3)}/v1/status", " 5 s")
+    assert "restart" in error["hint"]
 
 
 @pytest.mark.parametrize("line", ["kv put colour blue", "kv list"])

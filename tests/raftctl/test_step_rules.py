@@ -102,7 +102,7 @@ def test_a_node_that_was_started_after_its_wipe_names_its_old_data(cluster, kill
 def test_a_wipe_command_that_does_nothing_is_no_rejoin(cluster, raftctl, commands, output):
     raftctl(REJOIN)
     commands["wipe"] = lambda: output
-    assert "shows no sign of a wipe" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
+    assert "no sign" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
     assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
 
 

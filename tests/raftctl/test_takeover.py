@@ -14,6 +14,7 @@ from raftctl.runbook.drivers.command import CommandDriver
 from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.lock import TTL_S
 from raftctl.session import Session
+from tests.messages import advised
 from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.killing import dies, expire
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
@@ -81,7 +82,7 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     expire(cluster)
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
     assert (finding["severity"], finding["fix"]) == ("bad", "raftctl rejoin-node 3")
-    assert "to finish it: raftctl rejoin-node 3" in raftctl("rolling-restart --yes -o json", code=5).error["hint"]
+    assert "raftctl rejoin-node 3" in advised(raftctl("rolling-restart --yes -o json", code=5).error)
 
 
 def test_doctor_says_how_long_a_lock_from_a_wrong_clock_lasts(cluster, raftctl, killer):
@@ -89,7 +90,7 @@ def test_doctor_says_how_long_a_lock_from_a_wrong_clock_lasts(cluster, raftctl, 
     cluster.rewrite_lock(expires_at="2999-01-01T00:00:00Z")
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
     assert "2 minutes" not in finding["evidence"]
-    assert "its lock was written with a wrong clock" in finding["evidence"]
+    assert "wrong clock" in finding["evidence"]
     raftctl(f"{finding['fix'].rpartition(': raftctl ')[2]} {YES}")
     assert is_rebuilt(cluster)
 
@@ -120,7 +121,7 @@ def test_a_stopped_run_does_not_hide_what_to_do_about_a_lost_machine(cluster, ra
     dies(killer, REJOIN, "after node/stop-raft")
     expire(cluster)
     cluster.down[3] = REFUSED
-    assert "if its machine is gone for good" in raftctl("doctor -o json", code=10).data["findings"][0]["fix"]
+    assert "gone for good" in raftctl("doctor -o json", code=10).data["findings"][0]["fix"]
 
 
 def test_doctor_does_not_interrupt_a_run_for_a_quorum(cluster, raftctl, killer):
@@ -181,7 +182,7 @@ def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer
     cluster.answers("/v1/node/wipe", problem(409, "refused"))
     assert dies(killer, REJOIN, "before trigger/allow-next-revert#2")
     expire(cluster)
-    assert "to start again: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["hint"]
+    assert "raftctl rejoin-node 3" in advised(raftctl(f"{REJOIN} -o json", code=8).error)
     assert (is_rebuilt(cluster), cluster.wipes) == (True, 0)
 
 

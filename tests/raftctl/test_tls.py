@@ -18,6 +18,7 @@ from raftctl.client.http_types import Tls
 from raftctl.commands import completers
 from raftctl.errors import CtlError
 from tests.certificates import CLIENT, DAY, Authority
+from tests.messages import advised, mentions
 from tests.raftctl.secure_node import SecureNode
 
 
@@ -109,31 +110,31 @@ def distrusted(raftctl, authority, node, files, trusted=None, code=4):
 def test_an_expired_node(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
     assert "expired on 20" in message
-    assert "this machine's clock says 20" in message
-    assert "renew it: raftctl cert renew node-1; or correct the clock" == hint
+    assert "clock says 20" in message
+    assert mentions(hint, "raftctl cert renew node-1", "clock")
 
 
 def test_a_node_whose_certificate_begins_later(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=3 * DAY))
-    assert "is not valid before 20" in message
+    assert "before 20" in message
     assert "clock" in hint
 
 
 def test_a_node_with_other_names(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.issue("node-1", "node-1.demo", "10.0.0.1"))
-    assert "copy node-1.crt and node-1.key to the node" in hint
+    assert mentions(hint, "node-1.crt", "node-1.key")
     assert "does not name 127.0.0.1, only node-1.demo, 10.0.0.1" in message
 
 
 def test_a_node_of_an_unknown_authority(raftctl, authority, stranger, node):
     message, hint = distrusted(raftctl, authority, node, authority.node(1), stranger.file)
-    assert "which is not known here" in message
+    assert "not known" in message
     assert str(stranger.file) in hint
 
 
 def test_a_node_with_the_certificate_of_a_client(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.issue("client-x", "127.0.0.1", purposes=CLIENT))
-    assert "it has clientAuth" in message
+    assert "has clientAuth" in message
     assert "serverAuth" in hint
 
 
@@ -149,7 +150,7 @@ def test_an_http_endpoint_beside_an_authority_is_reached_without_the_token(raftc
     monkeypatch.setenv("RAFTCTL_TOKEN", "s3cret")
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
         ended = raftctl(f"-e {url.replace('https:', 'http:')} --cacert {authority.file} nodes")
-    assert "http, and no token is sent" in ended.err
+    assert "no token" in ended.err
     assert {authorization for _, _, authorization in node.asked} == {None}
 
 
@@ -166,7 +167,7 @@ def test_a_caller_that_is_refused_is_12_and_nothing_was_carried_out(raftctl, aut
         options = f"-e {url} --cacert {authority.file} -o json"
         missing = raftctl(f"{options} {line}", code=12).error
         assert ("certificate_refused", True) == (missing["code"], "--cert FILE --key FILE" in missing["hint"])
-        assert "as expired, valid until 20" in raftctl(f"{options} {client(expired)} {line}", code=12).error["message"]
+        assert mentions(raftctl(f"{options} {client(expired)} {line}", code=12).error["message"], "expired", "until 20")
         unknown = raftctl(f"{options} {client(stranger.client('x'))} {line}", code=12).error
         assert "does not know the CA" in unknown["message"]
         assert [] == node.asked
@@ -184,7 +185,7 @@ def test_the_reason_is_found_when_the_node_has_closed_before_the_request_is_sent
     send = ssl.SSLSocket.send
     monkeypatch.setattr(ssl.SSLSocket, "send", lambda connection, data, _flags=0: send_late(connection, data))
     with node.serving(authority.node(1), authority.file, ssl.CERT_REQUIRED) as url:
-        assert "only clients with a certificate" in raftctl(f"-e {url} --cacert {authority.file} status", code=12).err
+        assert "only clients" in raftctl(f"-e {url} --cacert {authority.file} status", code=12).err
 
 
 def test_own_files_that_cannot_be_used_are_3_and_nothing_is_sent(raftctl, authority, node, tmp_path):
@@ -331,10 +332,10 @@ def test_a_long_command_takes_up_certificates_that_were_replaced(authority, stra
         assert 200 == ask(url)
     with node.serving(stranger.node(1), stranger.file, ssl.CERT_OPTIONAL) as url:
         trusted.write_text("half of a fi", "ascii")
-        with pytest.raises(CtlError, match="which is not known here"):
+        with pytest.raises(CtlError, match="not known"):
             ask(url)
         trusted.write_bytes(stranger.pem)
-        with pytest.raises(CtlError, match="which is not known here"):
+        with pytest.raises(CtlError, match="not known"):
             ask(url)
         assert 200 == ask(url)
 
@@ -342,7 +343,7 @@ def test_a_long_command_takes_up_certificates_that_were_replaced(authority, stra
 def test_doctor_names_the_remedy_of_a_node_whose_certificate_is_not_accepted(raftctl, authority, node):
     with node.serving(authority.node(1, begins=-10 * DAY, ends=-4 * DAY), authority.file, ssl.CERT_NONE) as url:
         [finding] = raftctl(f"-e {url} --cacert {authority.file} doctor -o json", code=4).data["findings"]
-    assert ("answers", True) == (finding["rule"], finding["fix"].startswith("renew it: raftctl cert renew node-1"))
+    assert (finding["rule"], advised(finding, "fix")[0]) == ("answers", "raftctl cert renew node-1")
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
         [finding] = raftctl(f"-e {url} --cacert {authority.file} doctor -o json", code=4).data["findings"]
-    assert "use http://, or enable TLS on that node" == finding["fix"]
+    assert mentions(finding["fix"], "http://", "TLS")

@@ -42,7 +42,7 @@ def test_the_token_is_for_its_owner_alone_and_is_never_printed(raftctl, here):
 def test_a_token_that_exists_is_kept(raftctl, here):
     raftctl("token operate shop")
     before = (here / "shop.token").read_bytes()
-    assert "nothing was written" in raftctl("token operate shop", code=5).err
+    assert raftctl("token operate shop -o json", code=5).error["code"] == "refused"
     assert before == (here / "shop.token").read_bytes()
 
 
@@ -55,9 +55,7 @@ def test_a_pipe_gets_the_token_alone(here):
     assert [] == list(here.glob("*.token"))
 
 
-@pytest.mark.parametrize(
-    ("line", "message"), [("token root shop", "no role 'root'"), ("token read sh#op", "is not allowed")]
-)
+@pytest.mark.parametrize(("line", "message"), [("token root shop", "role 'root'"), ("token read sh#op", "is not allowed")])
 def test_a_line_that_nodes_would_refuse_is_not_made(raftctl, here, line, message):
     assert message in raftctl(line, code=2).err
     assert [] == list(here.glob("*.token"))
@@ -135,7 +133,7 @@ def test_two_tokens_of_one_name_are_two_rows_at_the_nodes_too(cluster, raftctl, 
 def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):
     assert "token-left" in raftctl("token revoke ann --override admin-left", code=5).err
     raftctl("token create write shop")
-    assert "no admin would be left" in raftctl("token revoke ann", code=5).err
+    assert raftctl("token revoke ann -o json", code=5).error["rule_ids"] == ["admin-left"]
     assert "has no admin" in raftctl("token revoke ann --override admin-left").err
 
 

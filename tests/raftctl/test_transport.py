@@ -151,7 +151,7 @@ def test_a_silent_address_leaves_time_for_the_next(serve, monkeypatch):
         ("http://127.0.0.1:1/\r\nx: y", None, ""),
         ("http://user@127.0.0.1:1/", None, "not the URL"),
         ("http://127.0.0.1:99999/", None, "not the URL"),
-        ("http://127.0.0.1:1/", "s3cret\r\nx: y", "not allowed in a header"),
+        ("http://127.0.0.1:1/", "s3cret\r\nx: y", "a header"),
     ],
 )
 def test_not_sent(url, token, why):

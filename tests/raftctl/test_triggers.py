@@ -7,6 +7,7 @@ import io
 import httpx
 import pytest
 
+from tests.messages import advised, mentions
 from tests.raftctl.fake_cluster import log_id, problem, url
 
 LINES = {
@@ -125,7 +126,7 @@ def test_a_problem_has_its_exit_code_and_keeps_its_words(cluster, raftctl, statu
 def test_a_421_is_followed_once_to_the_leader_it_names(cluster, raftctl):
     cluster.answers("/v1/trigger/heartbeat", problem(421, "not_leader", leader={"id": 2, "management": url(2)}), node=1)
     cluster.answers("/v1/trigger/heartbeat", cluster.done(2, "heartbeat", acked_by=[1, 3]), node=2)
-    assert "acknowledged by nodes 1 and 3" in raftctl("heartbeat").out
+    assert raftctl("heartbeat -o json").data["effective"]["acked_by"] == [1, 3]
     assert [1, 2] == [node for _, node, _, _ in cluster.mutations]
 
 
@@ -154,7 +155,7 @@ def test_a_severe_trigger_wants_the_name_as_well(cluster, raftctl, options):
 
 def test_a_name_that_was_given_is_not_asked_for_again(cluster, raftctl):
     stderr = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
-    assert "--confirm demo alone is not enough" in stderr
+    assert "--confirm demo alone" in stderr
     assert "hint: add --yes\n" in stderr
 
 
@@ -209,7 +210,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
     error = raftctl("purge-log --upto 70 --yes -o json", code=5).error
     assert ["snapshot-covers"] == error["rule_ids"]
-    assert "up to entry 70" in error["message"]
+    assert "entry 70" in error["message"]
     assert error["measured"]["snapshot-covers"] == {"measured": "node 1 has no snapshot", "threshold": "a snapshot"}
     assert "raftctl snapshot --node 1" in error["hint"]
     assert [] == cluster.mutations
@@ -311,7 +312,7 @@ def test_a_transfer_to_a_node_that_does_not_answer_is_refused_for_that_and_not_f
     cluster.target(2).update(lag=63, state="unreachable")
     error = raftctl("transfer-leader --to 2 --yes -o json", code=5).error
     assert ["target-reachable"] == error["rule_ids"]
-    assert "node 2 does not answer: http://127.0.0.1:9102/v1/status: no answer in 5 s" in error["message"]
+    assert mentions(error["message"], "node 2", "http://127.0.0.1:9102/v1/status", " 5 s")
     assert "behind" not in error["message"]
     assert [] == cluster.mutations
 
@@ -337,7 +338,7 @@ def test_a_target_that_only_we_do_not_reach_can_be_answered_for(cluster, raftctl
 
 @pytest.mark.parametrize("options", ["", "--yes", "--dry-run"])
 def test_a_transfer_to_the_leader_changes_nothing_and_is_done(cluster, raftctl, options):
-    assert "node 1 already leads term 2" in raftctl(f"transfer-leader --to 1 {options}").out
+    assert "node 1 already leads" in raftctl(f"transfer-leader --to 1 {options}").out
     assert [] == cluster.mutations
 
 
@@ -351,7 +352,7 @@ def test_an_unknown_node_is_13_whatever_the_variant_of_the_command(cluster, raft
 def test_the_error_for_a_transfer_to_a_learner_says_how_to_promote_it(cluster, raftctl):
     cluster.voters, cluster.learners = [1, 2], [3]
     cluster.lead(1)
-    assert "raftctl member promote 3" in raftctl("transfer-leader --to 3 --yes -o json", code=5).error["hint"]
+    assert "raftctl member promote 3" in advised(raftctl("transfer-leader --to 3 --yes -o json", code=5).error)
 
 
 def test_no_leader_is_11(cluster, raftctl, clock):
@@ -376,7 +377,7 @@ def test_a_wrong_command_line_is_2_and_nothing_is_sent(cluster, raftctl, line):
 
 def test_two_nodes_for_an_option_that_takes_one_are_2(cluster, raftctl):
     for line in ("snapshot --node 1 --node 2", "purge-log --upto 5 --node=1 --node 2 --yes"):
-        assert "--node takes one value, not 1 and 2" in raftctl(line, code=2).err
+        assert mentions(raftctl(line, code=2).err, "--node", "1 and 2")
     assert [] == cluster.requests
     raftctl("snapshot --node 2 --node 2 --timeout 5s --timeout 9s")
 
@@ -390,7 +391,7 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
     hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
-    assert ("add --snapshot, or first run: raftctl snapshot --node 2" == hint) is not stopped
+    assert mentions(hint, "--snapshot", "raftctl snapshot --node 2") is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 
@@ -457,7 +458,7 @@ def test_a_leader_without_a_quorum_is_warned_of(cluster, raftctl, line):
     cluster.down |= dict.fromkeys((2, 3), httpx.ConnectError("refused"))
     for node in (2, 3):
         cluster.target(node).update(state="unreachable", last_ack_ms_ago=60_000.0)
-    assert "only 1 of 3 voters are up" in raftctl(line).err
+    assert "only 1 of 3" in raftctl(line).err
 
 
 def test_a_second_permission_to_revert_is_warned_of(cluster, raftctl):

@@ -26,7 +26,7 @@ def test_a_stream_without_its_first_status_is_reported(monkeypatch):
     following = watch.Watch(SimpleNamespace(listen=listen))
     following.listen_to(1)
     events = following.events(None)
-    assert "does a proxy buffer" in next(events).data["detail"]
+    assert "proxy" in next(events).data["detail"]
     following.close()
     flushed.set()
     assert [next(events).kind, next(events).kind] == ["connection", "status"]

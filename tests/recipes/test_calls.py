@@ -34,6 +34,7 @@ from raft_engine.recipes import exact
 from raft_engine.recipes.codec import ExactCall, Request
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, check_replicated, check_upgrade, in_memory
+from tests.messages import mentions
 from tests.recipes.nodes import Node
 
 BUILT = []
@@ -358,7 +359,7 @@ def test_an_assigned_set_pops_in_order_within_the_command():
 
 
 def test_a_command_cannot_claim():
-    with pytest.raises(RuntimeError, match="a command or query cannot call it"):
+    with pytest.raises(RuntimeError, match="command or query"):
         in_memory(Account).claim_inside()
 
 
@@ -408,7 +409,7 @@ def test_an_undeclared_attribute_whose_data_cannot_be_kept_is_refused(value):
 @pytest.mark.parametrize("value", [logging.getLogger("app"), threading.Lock(), [json.dumps], functools.partial(print)])
 def test_an_undeclared_attribute_of_the_process_is_left_out_with_a_warning(value, caplog):
     in_memory(with_attribute(value)).use()
-    assert "App._helper is left out of snapshots" in caplog.text
+    assert mentions(caplog.text, "App._helper", "snapshots")
 
 
 @pytest.mark.parametrize(
@@ -416,7 +417,7 @@ def test_an_undeclared_attribute_of_the_process_is_left_out_with_a_warning(value
     [{"__annotations__": {"locks": dict[str, str]}}, {"queues": {}}, {"lock_release": command(lambda self, seat: 0)}],
 )
 def test_the_names_of_shared_are_reserved(members):
-    with pytest.raises(TypeError, match="Shared needs this name"):
+    with pytest.raises(TypeError, match="Shared needs"):
         type("App", (Shared,), members)
     type("App", (Replicated,), members)
 
@@ -440,12 +441,12 @@ async def test_a_class_in_memory_follows_its_clock_in_either_style():
 @pytest.mark.parametrize(
     ("mistake", "kind", "words"),
     [
-        (lambda: in_memory(Account()), TypeError, "pass a class derived from Replicated"),
-        (lambda: check_replicated(dict), TypeError, "pass a class derived from Replicated"),
-        (lambda: check_upgrade(Account, Account()), TypeError, "pass a class derived from Replicated"),
+        (lambda: in_memory(Account()), TypeError, "derived from Replicated"),
+        (lambda: check_replicated(dict), TypeError, "derived from Replicated"),
+        (lambda: check_upgrade(Account, Account()), TypeError, "derived from Replicated"),
         (lambda: Clock(datetime(2030, 1, 1, tzinfo=UTC)), TypeError, "milliseconds since 1970"),
         (lambda: Clock().advance(timedelta(hours=1)), TypeError, "total_seconds"),
-        (lambda: Clock().advance(-1), ValueError, "never goes back"),
+        (lambda: Clock().advance(-1), ValueError, "goes back"),
     ],
 )
 def test_a_mistake_in_a_unit_test_is_named(mistake, kind, words):

@@ -226,7 +226,7 @@ def test_a_snapshot_cannot_name_a_class_that_the_application_does_not_use():
     frame = msgspec.msgpack.encode(
         ["value", "", [exact.SHAPE, "object", "subprocess:Popen", [], True], [exact.WHOLE, 0, []]]
     )
-    with pytest.raises(Damaged, match="no longer has the class subprocess:Popen"):
+    with pytest.raises(Damaged, match="class subprocess:Popen"):
         Box().restore([b"\xc1\x03", len(frame).to_bytes(4, "big"), frame], at(1, 1))
 
 

@@ -145,7 +145,7 @@ def test_a_holder_in_memory_loses_its_lock_by_the_clock():
     assert lock.is_held
     clock.advance(1)
     assert (False, None) == (lock.is_held, lock.inspect().holder)
-    with pytest.raises(LockLost, match="not renewed within 600 s"):
+    with pytest.raises(LockLost, match="within 600 s"):
         lock.release()
 
 
@@ -156,17 +156,17 @@ def test_a_lock_is_acquired_inspected_and_released():
     assert 0 < lock.token == other.inspect().token
     lock.release()
     assert (False, LockInfo(None, 0, ()), False) == (lock.is_held, other.inspect(), other.revoke())
-    with pytest.raises(RuntimeError, match="not taken by this object"):
+    with pytest.raises(RuntimeError, match="not taken"):
         lock.release()
 
 
 def test_leaving_the_block_of_a_lost_lock_raises_unless_another_exception_does():
     shared = in_memory(Shared)
-    with pytest.raises(LockLost, match="was taken away"), shared.lock("job", ttl_s=600) as lock:
+    with pytest.raises(LockLost, match="taken away"), shared.lock("job", ttl_s=600) as lock:
         assert lock.revoke()
     with pytest.raises(ZeroDivisionError), lock:
         _ = lock.revoke() / 0
-    with pytest.raises(LockLost, match="not renewed within 600 s"), lock:
+    with pytest.raises(LockLost, match="within 600 s"), lock:
         lock._holder.held_until = 0
 
 

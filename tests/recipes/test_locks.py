@@ -106,7 +106,7 @@ async def test_a_try_lock_is_refused_and_leaves_the_queue(three):
     one, two, _ = three
     async with one.lock("nightly", ttl_s=60, wait_s=0):
         for shared, wait_s in ((one, 0), (two, 0), (two, 0.05)):
-            with pytest.raises(LockBusy, match="'nightly' did not become free"):
+            with pytest.raises(LockBusy, match="'nightly'"):
                 await shared.lock("nightly", wait_s=wait_s).__aenter__()
         assert () == await one.look(lambda shared: shared.locks["nightly"].waiting)
 

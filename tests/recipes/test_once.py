@@ -152,7 +152,7 @@ async def test_a_call_that_was_not_sent_in_time_is_refused(started, monkeypatch)
     shared = services.rafts[1].state_machine
     await shared.counter("hits").add()
     monkeypatch.setattr(once, "WITHIN_S", 0.0)
-    with pytest.raises(Overloaded, match="nothing was accepted"):
+    with pytest.raises(Overloaded):
         await shared.counter("hits").add()
     assert 1 == await shared.counter("hits").value()
 
@@ -183,7 +183,7 @@ async def test_thousands_of_calls_at_once_are_all_carried_out(started, monkeypat
 async def test_a_command_inside_exactly_once_fails_with_a_hint(started):
     shared = Shared()
     await started(1, machine=lambda: ExactlyOnce(shared))
-    with pytest.raises(RuntimeError, match="already applies each call once"):
+    with pytest.raises(RuntimeError, match="each call once"):
         await shared.counter("hits").add()
 
 

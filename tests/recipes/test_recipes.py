@@ -235,7 +235,7 @@ class TextStock(Replicated):
 @pytest.mark.parametrize(
     ("machine", "name", "arguments", "message"),
     [
-        (Stock, "remove", {"name": "apples"}, "Stock has no command 'remove' here"),
+        (Stock, "remove", {"name": "apples"}, "no command 'remove'"),
         (Stock, "add", {"name": "apples", "count": 1, "place": "A"}, "add does not take place here"),
         (OtherStock, "add", {"name": "apples", "count": 1}, "add requires place here"),
         (TextStock, "add", {"name": "apples", "count": 1}, "count of add: Expected `str`"),

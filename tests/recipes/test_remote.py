@@ -213,7 +213,8 @@ async def test_calls_take_no_idempotency_key(start):
     _, (url,) = await start()
     async with httpx.AsyncClient(verify=False, trust_env=False) as client:
         reply = await client.post(f"{url}/v1/queries", json={"data": ""}, headers={"idempotency-key": "k"})
-    assert (400, "this path takes no Idempotency-Key") == (reply.status_code, reply.json()["detail"])
+    assert (reply.status_code, reply.json()["code"]) == (400, "malformed")
+    assert "Idempotency-Key" in reply.json()["detail"]
 
 
 async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(start, monkeypatch):
@@ -301,7 +302,7 @@ async def test_roles_are_checked_and_a_new_token_is_read(start, tmp_path):
         ([], {}, "is empty"),
         ("10.0.0.1:9101", {}, "not a URL"),
         ("https://node:port", {}, "not a URL"),
-        ("https://me:secret@node", {}, "must not contain a user"),
+        ("https://me:secret@node", {}, "a user"),
         ("http://10.0.0.1:9101", {"token": "secret"}, "without encryption"),
         ("https://node", {"token": "secret", "token_file": "token"}, "either"),
         ("https://node", {"timeout_s": 0}, "timeout_s is 0"),

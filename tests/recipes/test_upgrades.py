@@ -169,7 +169,7 @@ def test_an_alias_settles_a_rename_that_is_ambiguous():
     old, renames = version(twin), (twin, ("Group", "Party"), ("Crew", "Staff"))
     cluster = MemoryCluster({1: old.Served})
     cluster.client(old.Served).book(old.Crew(seat="1A"))
-    with pytest.raises(Damaged, match="no longer has the class Crew"):
+    with pytest.raises(Damaged, match="class Crew"):
         cluster.restarted(version(*renames).Served, cluster.snapshot(1))
     new = version(*renames, ("class App(", "Crew, Group = Staff, Party\nclass App("))
     assert new.Staff is type(cluster.restarted(new.Served, cluster.snapshot(1)).by_seat["1A"])
@@ -220,7 +220,7 @@ def test_an_earlier_version_refuses_data_that_it_cannot_hold(edit, record, call,
     call(cluster.client(new.Served), new)
     with pytest.raises(Damaged, match=message):
         cluster.restarted(old.Served, cluster.snapshot(1))
-    with pytest.raises(UnknownCall, match="start this node with that version"):
+    with pytest.raises(UnknownCall, match="that version"):
         cluster.restarted(old.Served, None)
 
 

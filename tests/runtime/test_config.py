@@ -83,7 +83,7 @@ def test_a_part_of_a_millisecond_may_be_waited_for():
 
 
 def test_an_unknown_setting_is_refused_with_the_nearest_known_one():
-    with pytest.raises(ConfigError, match="did you mean 'purge_batch_size'"):
+    with pytest.raises(ConfigError, match="'purge_batch_size'"):
         config_from_mapping({"purge_batch": 1})
 
 

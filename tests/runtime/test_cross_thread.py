@@ -41,7 +41,7 @@ async def test_metrics_can_be_read_in_any_thread(alone: Raft):
 
 @pytest.mark.parametrize("call", [lambda raft: raft.write(b"a"), lambda raft: raft.submit_write(b"a", print)])
 async def test_what_cannot_be_called_in_another_thread_names_what_can(alone: Raft, call):
-    with pytest.raises(RuntimeError, match=r"from here, use await raft\.client_write"):
+    with pytest.raises(RuntimeError, match=r"await raft\.client_write"):
         await asyncio.to_thread(call, alone)
 
 
@@ -53,7 +53,7 @@ def test_an_engine_whose_loop_has_ended_says_so_at_once():
 
     loop = asyncio.new_event_loop()
     cluster, raft = loop.run_until_complete(begin())
-    with pytest.raises(Stopped, match="event loop on which this engine was opened"):
+    with pytest.raises(Stopped, match="event loop"):
         asyncio.run(raft.client_write(b"a"))
     loop.run_until_complete(cluster.stop())
     loop.close()

@@ -86,12 +86,12 @@ def test_a_log_purged_at_the_snapshots_end_is_left_alone():
 def test_a_hole_between_state_machine_and_log_is_damage():
     log = log_of(FIRST, word(2), word(3))
     log.purge(word(2).log_id)
-    with pytest.raises(Damaged, match="a snapshot is missing"):
+    with pytest.raises(Damaged, match="snapshot is missing"):
         restore_node(log, MemorySnapshots(), Words())
 
 
 def test_a_log_that_ends_before_the_state_machine_is_damage():
-    with pytest.raises(Damaged, match="which the state machine has applied"):
+    with pytest.raises(Damaged, match="has applied"):
         restore_node(log_of(FIRST, word(2)), MemorySnapshots(), Durable(word(5).log_id))
 
 

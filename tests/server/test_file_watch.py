@@ -72,7 +72,7 @@ async def test_a_stalled_file_takes_one_daemon_thread_and_is_reported(tmp_path, 
     before = set(threading.enumerate())
     for _ in range(10):
         assert await watch.has_changed([path])
-        with pytest.raises(ConfigError, match="stalled cannot be read: the file system has not responded"):
+        with pytest.raises(ConfigError, match=r"/stalled .*not responded"):
             await watch.read([path], path.read_text)
     started = set(threading.enumerate()) - before
     os.close(os.open(path, os.O_RDWR))

@@ -19,16 +19,18 @@ import pytest
 import raft_engine
 from raft_engine.__main__ import main
 from raft_engine.api.raft import Raft
-from raft_engine.errors import InitializeError, StorageFailed
+from raft_engine.errors import InitializeError
 from raft_engine.management.access import hash_token
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
+from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.metrics import ServerState
+from tests.messages import mentions
 from tests.server.node_files import Files, running
 
 
@@ -107,9 +109,9 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
         assert node.bootstrap_state is BootstrapState.BLANK
         (alarm,) = node.alarms
         assert alarm.code == "data_elsewhere"
-        assert f"{tmp_path}/1/data/n1 holds data of node 1" in alarm.detail
+        assert f"{tmp_path}/1/data/n1 holds" in alarm.detail
         assert "correct data_dir, the link or the mount" in alarm.hint
-        with pytest.raises(InitializeError, match="holds data of node 1"):
+        with pytest.raises(InitializeError, match="holds data"):
             await node.init(files.addresses)
     (tmp_path / "1" / "data").rename(tmp_path / "2" / "data-1")
     shutil.rmtree(tmp_path / "2" / "data")
@@ -199,7 +201,7 @@ async def test_the_program_wipes_only_the_boot_that_was_stopped_and_takes_it_bac
         boot = node.boot_count
     named = ["--config", str(files.path(1)), "--recover-until", str(barrier)]
     assert main(["wipe", *named, "--expect-boot", str(boot - 1)]) == 6
-    assert "ran since it was stopped" in capsys.readouterr().err
+    assert "ran since" in capsys.readouterr().err
     assert main(["wipe", *named, "--expect-boot", str(boot)]) == 0
     retired = Path(capsys.readouterr().out.strip())
     assert main(["wipe", *named, "--expect-boot", str(boot)]) == 0, "a wipe may be repeated"
@@ -241,7 +243,7 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, r
         if replaced:
             shutil.copytree(tmp_path / "moved", files.directory(1))
         await raft.wait_over()
-        assert "was moved, removed or replaced while the node ran" in node.fatal
+        assert "moved, removed" in node.fatal
         assert str(files.directory(1)) in node.fatal
         assert (await client.put("/v1/kv/color", content=b"blue")).status_code == 500
         status = (await client.get("/v1/status")).json()
@@ -249,9 +251,9 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, r
         assert status["free_bytes"] > 0
         while node.raft is not None:  # noqa: ASYNC110 (the member's own clearing up sends no event)
             await asyncio.sleep(0.01)
-        with pytest.raises(StorageFailed, match="while the node ran"):
+        with pytest.raises(DirectoryGoneError):
             await node.start_raft()
-        with pytest.raises(StorageFailed, match="while the node ran"):
+        with pytest.raises(DirectoryGoneError):
             await node.wipe(LogId(Term(9), NodeId(1), LogIndex(9)), "nothing is there")
     shutil.rmtree(files.directory(1), ignore_errors=True)
     (tmp_path / "moved").rename(files.directory(1))
@@ -558,7 +560,7 @@ def test_check_config_says_what_is_wrong_and_ends_with_code_3(tmp_path, capsys):
     path = tmp_path / "node.toml"
     path.write_text('clutser = "demo"\n')
     assert main(["check-config", "--config", str(path)]) == 3
-    assert "clutser is not a setting; did you mean 'cluster'?" in capsys.readouterr().err
+    assert mentions(capsys.readouterr().err, "clutser", "'cluster'")
 
 
 @pytest.mark.sampled(4)

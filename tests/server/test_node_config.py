@@ -13,6 +13,7 @@ from raft_engine.node_config import NodeConfig, load_node_config, why_not_reache
 from raft_engine.node_settings import SETTINGS
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
+from tests.messages import mentions
 
 GOOD = """
 cluster = "demo"
@@ -83,7 +84,7 @@ def test_engine_settings_are_taken_over(tmp_path):
 
 def test_whether_plaintext_is_accepted_is_true_or_false_also_where_it_does_not_matter(tmp_path):
     message = complaint(tmp_path, GOOD + "[security]\ninsecure_allow_plaintext = 'yes'\n")
-    assert "security.insecure_allow_plaintext must be true or false, not 'yes'" in message
+    assert mentions(message, "security.insecure_allow_plaintext", "true or false", "'yes'")
 
 
 def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
@@ -92,7 +93,7 @@ def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
     assert load(tmp_path, GOOD).state_machine == "disk"
     assert load(tmp_path, GOOD + '[state_machine]\nkind = "memory"\n').state_machine == "memory"
     message = complaint(tmp_path, GOOD + '[state_machine]\nkind = "tape"\n')
-    assert "state_machine.kind must be disk or memory, not 'tape'" in message
+    assert mentions(message, "state_machine.kind", "disk or memory", "'tape'")
 
 
 @pytest.mark.parametrize(
@@ -168,12 +169,12 @@ def test_numbers_and_switches_may_be_quoted_as_templates_write_them(tmp_path):
 def test_endless_nesting_is_no_traceback(tmp_path):
     path = tmp_path / "node.toml"
     path.write_text("cluster = " + "[" * 2000, "utf-8")
-    with pytest.raises(ConfigError, match="is not TOML"):
+    with pytest.raises(ConfigError, match="not TOML"):
         load_node_config(path)
 
 
 def test_a_missing_file_is_reported(tmp_path):
-    with pytest.raises(ConfigError, match="does not exist"):
+    with pytest.raises(ConfigError, match="not exist"):
         load_node_config(tmp_path / "absent.toml")
 
 

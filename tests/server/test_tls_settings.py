@@ -21,6 +21,7 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node
 from tests.certificates import DAY, Authority
+from tests.messages import mentions
 
 FILES = '[tls]\ncert = "node-1.crt"\nkey = "node-1.key"\nca = "ca.crt"\n'
 ALLOW = FILES + 'mode = "allow"\n'
@@ -179,7 +180,7 @@ async def test_new_files_are_used_and_wrong_ones_are_not(tmp_path, monkeypatch):
     without_delays(monkeypatch)
     await watch.check()
     assert [alarm.code for alarm in watch.alarms] == ["certificates_not_loaded"]
-    assert "holds no private key" in watch.alarms[0].detail
+    assert "no private key" in watch.alarms[0].detail
     authority.node(1)
     await watch.check()
     assert watch.alarms == ()
@@ -204,7 +205,7 @@ def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tm
     )
     path = write(tmp_path, f"{FILES}[security]\n{TOKENS}")
     assert main(["check-config", "--config", str(path)]) == 3
-    assert "node-1.crt cannot be read: No such file" in capsys.readouterr().err
+    assert mentions(capsys.readouterr().err, "node-1.crt", "No such file")
     Authority(tmp_path).node(1)
     assert main(["check-config", "--config", str(path)]) == 0
     output = capsys.readouterr()
@@ -339,7 +340,7 @@ async def test_a_stalled_file_raises_an_alarm_and_blocks_nothing(tmp_path, monke
     finally:
         os.close(os.open(cert, os.O_RDWR))
     assert watch._tls.loaded is present
-    assert "has not responded" in watch.alarms[0].detail
+    assert "not responded" in watch.alarms[0].detail
 
 
 @pytest.mark.parametrize(("host", "warns"), [("raft-0.raft", True), ("raft-0.raft.prod", False), ("a.b.raft.prod", True)])

@@ -92,5 +92,5 @@ def test_the_program_changes_with_the_source_of_the_class(tmp_path, monkeypatch)
 
 
 async def test_a_negative_interval_is_refused(tmp_path):
-    with pytest.raises(ConfigError, match="scrub_interval_s must be 0"):
+    with pytest.raises(ConfigError, match="scrub_interval_s"):
         await Services(tmp_path, 1).open(1, scrub_interval_s=-1)

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from raft_engine import StorageError, new_cluster
+from raft_engine import new_cluster
+from raft_engine.errors import WouldLose
 from tests.service.services import Counter, Services
 
 
@@ -29,7 +30,7 @@ async def test_a_backup_is_refused_at_the_address_of_a_living_member(tmp_path):
         await leader.client_write(b"1")
         with await leader.backup() as made:
             backup.write_bytes(b"".join(made))
-        with pytest.raises(StorageError, match="there would be two clusters"):
+        with pytest.raises(WouldLose, match="two clusters"):
             await asyncio.to_thread(restore)
     finally:
         await services.stop()

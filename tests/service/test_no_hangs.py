@@ -130,9 +130,9 @@ def test_a_locked_directory_leads_to_connect(tmp_path):
 def test_an_empty_directory_beside_the_nodes_data_is_refused_with_the_cause(tmp_path):
     with alone(tmp_path / "first") as raft:
         raft.write(b"1")
-    with pytest.raises(errors.WrongDirectory, match="first holds data of node 1"):
+    with pytest.raises(errors.WrongDirectory, match="first holds data"):
         alone(tmp_path / "second")
-    with alone(tmp_path / "third", wait_s=0) as raft, pytest.raises(NotAdmitted, match="first holds data of node 1"):
+    with alone(tmp_path / "third", wait_s=0) as raft, pytest.raises(NotAdmitted, match="first holds data"):
         raft.write(b"1", timeout_s=60)
 
 

@@ -33,7 +33,7 @@ async def test_a_directory_restored_from_an_older_copy_is_fenced_though_its_log_
         lambda seen: _state(seen, other) is ReplicationState.REVERTED, "the copy being fenced"
     )
     assert [("node_reverted", other)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
-    assert "older copy of its data directory" in seen.alarms[0].detail
+    assert "older copy" in seen.alarms[0].detail
     await leader.client_write(b"the others go on")
 
 

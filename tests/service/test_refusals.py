@@ -36,7 +36,7 @@ async def test_a_wrong_option_is_named_and_leaves_nothing_behind(tmp_path, name)
 
 
 async def test_a_node_that_is_no_member_is_refused(tmp_path):
-    with pytest.raises(ValueError, match=r"node 2 is not among the members \[1\]"):
+    with pytest.raises(ValueError, match=r"node 2 .*members \[1\]"):
         await open_raft(tmp_path / "1", node_id=2, members={1: "127.0.0.1:7101"}, state_machine=Counter)
 
 

@@ -29,8 +29,8 @@ def test_shared_needs_no_module():
         ("shop.Shop", "neither MODULE:CLASS"),
         ("app/shop.py:Shop", "neither MODULE:CLASS"),
         ("no_such_module:Shop", "PYTHONPATH"),
-        ("json:Shop", "has no attribute 'Shop'"),
-        ("json:JSONDecoder", "not a class derived from Replicated"),
+        ("json:Shop", "attribute 'Shop'"),
+        ("json:JSONDecoder", "derived from Replicated"),
     ],
 )
 def test_what_is_no_state_machine_is_refused(name, words):

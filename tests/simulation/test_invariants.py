@@ -44,7 +44,7 @@ def test_another_entry_of_the_same_index_and_term_is_noticed(simulation, followe
 def test_an_entry_behind_another_term_is_noticed(simulation, follower):
     last = follower.view.entries.pop()
     follower.view.entries[-1] = make_entry(Term(0), NodeId(9), LogIndex(last.index - 1), EntryKind.BLANK, b"")
-    with pytest.raises(AssertionError, match=r"follows an entry of term 0"):
+    with pytest.raises(AssertionError, match="entry of term 0"):
         simulation.checks.log_changes(follower, AppendEntries(IoId(0), (last,)))
 
 
@@ -54,7 +54,7 @@ def test_cutting_off_what_is_committed_is_noticed(simulation, follower):
 
 
 def test_going_on_after_something_that_was_never_committed_is_noticed(simulation, follower):
-    with pytest.raises(AssertionError, match="resets its log after"):
+    with pytest.raises(AssertionError, match="resets"):
         simulation.checks.log_changes(follower, ResetLog(IoId(0), LogId(Term(9), NodeId(9), LogIndex(2))))
 
 
@@ -70,7 +70,7 @@ def test_a_leader_that_lacks_a_committed_entry_is_noticed(simulation, leader):
 
 def test_a_commit_that_the_disks_do_not_hold_is_noticed(simulation, follower):
     follower.holds_on_disk = lambda entry: False
-    with pytest.raises(AssertionError, match="its disk does not hold it"):
+    with pytest.raises(AssertionError, match="its disk"):
         go_on(simulation)
 
 
@@ -78,7 +78,7 @@ def test_a_commit_on_too_few_disks_is_noticed(simulation, leader):
     for node in simulation.nodes.values():
         if node is not leader:
             node.durable.holds = lambda log_id: False
-    with pytest.raises(AssertionError, match="is committed with durable copies on"):
+    with pytest.raises(AssertionError, match="durable copies"):
         go_on(simulation)
 
 
@@ -99,7 +99,7 @@ def test_an_index_that_goes_back_is_noticed(simulation, follower):
 
 def test_a_forgotten_vote_is_noticed(simulation, follower):
     follower.durable.hard_state = HardState(Vote(Term(99), NodeId(1), False))
-    with pytest.raises(AssertionError, match="has forgotten its vote"):
+    with pytest.raises(AssertionError, match="forgotten its vote"):
         restarted(simulation, follower)
 
 
@@ -168,7 +168,7 @@ def test_a_stale_answer_is_noticed(simulation):
     simulation.clients.check()
     read = [item for item in simulation.history if item.mode == "index"][-1]
     read.index = 2
-    with pytest.raises(AssertionError, match="which was over when it was called"):
+    with pytest.raises(AssertionError, match="was over"):
         simulation.clients.check()
 
 

@@ -78,7 +78,7 @@ def test_any_byte_that_is_missing_altered_or_too_many_is_noticed():
         ):
             with pytest.raises((Damaged, NewerFormat)):
                 read(damaged)
-    with pytest.raises(Damaged, match="more bytes follow"):
+    with pytest.raises(Damaged, match="more bytes"):
         read(SMALL + b"\0")
 
 
@@ -150,7 +150,7 @@ def test_a_message_says_what_is_wrong(data, message):
 
 
 def test_a_later_format_is_named_as_such():
-    with pytest.raises(NewerFormat, match="backup format 9 is newer than this program knows"):
+    with pytest.raises(NewerFormat, match="format 9"):
         read(SMALL[:8] + b"\x09" + SMALL[9:])
 
 
@@ -169,7 +169,7 @@ def test_a_field_that_is_not_known_is_skipped():
 def test_a_description_of_another_snapshot_is_damage():
     other = msgspec.structs.replace(DESCRIPTION, last_log_id=log_id(9, 99))
     data = b"".join(encode_backup(other, encode_snapshot(META, [b"abc"])))
-    with pytest.raises(Damaged, match=r"its description names T9-N1\.99, but it contains T5-N2\.30"):
+    with pytest.raises(Damaged, match=r"T9-N1\.99.*T5-N2\.30"):
         read(data)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raft_engine.errors import Damaged, DirectoryLocked, StorageError, StorageFailed, WrongDirectory
+from raft_engine.errors import Damaged, DirectoryLocked, StorageError, StorageFailed, WouldLose, WrongDirectory
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership, read, stored, write
 from raft_engine.types.bootstrap import BootstrapState
@@ -395,11 +395,11 @@ def test_a_node_that_has_gone_on_past_its_recovery_cannot_go_back(directory):
     directory.open_stores()
     write(directory.log, blanks(1, 60, term=5))
     write(directory.log, blanks(61, 61, term=5))
-    with pytest.raises(StorageError, match="has continued since"):
+    with pytest.raises(WouldLose, match="continued"):
         directory.restore_retired(retired)
     directory.open_stores()
     directory.log.save_hard_state(VOTED)  # recovered
-    with pytest.raises(StorageError, match="has continued since"):
+    with pytest.raises(WouldLose, match="continued"):
         directory.restore_retired(retired)
     directory.open_stores()
     assert directory.log.state().last == log_id(5, 61)

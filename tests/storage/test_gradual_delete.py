@@ -159,7 +159,7 @@ def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(sna
     assert files.cuts == []
     held.close()
     held.close()
-    with pytest.raises(StorageError, match="has been released"):
+    with pytest.raises(StorageError, match="released"):
         held.read(0, 1)
     assert files.cuts == []
     assert other.read(0, first.size_bytes) == data

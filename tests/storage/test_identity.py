@@ -9,10 +9,11 @@ import sys
 import msgspec
 import pytest
 
-from raft_engine.errors import Damaged, DirectoryLocked, NewerFormat, StorageFailed, WrongDirectory
+from raft_engine.errors import Damaged, DirectoryLocked, NewerFormat, WrongDirectory
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import (
+    DirectoryGoneError,
     DirectoryLock,
     decode_identity,
     load_identity,
@@ -150,6 +151,6 @@ def test_a_directory_that_is_not_there_any_more_is_noticed(change, tmp_path):
         (directory / "lock").write_text("1\n")
     elif change == "a file in its place":
         directory.write_text("")
-    with pytest.raises(StorageFailed, match=re.escape(f"while the node ran ({directory})")):
+    with pytest.raises(DirectoryGoneError, match=re.escape(f"({directory})")):
         lock.check_in_place()
     lock.release()

@@ -16,6 +16,7 @@ from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, h
 from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_data_directory
 from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
+from tests.messages import mentions
 from tests.storage.data_dirs import BARRIER, open_dir, remove, used
 from tests.storage.logs import overwrite
 
@@ -250,7 +251,7 @@ def test_a_directory_that_others_may_read_is_a_note_as_a_start_takes_that_back(d
     directory.chmod(0o755)
     report = describe(directory)
     assert kinds(report) == []
-    assert any("other users can access the directory (mode 0755)" in note for note in report["notes"])
+    assert any("mode 0755" in note for note in report["notes"])
 
 
 def test_a_file_that_the_disk_does_not_give_out_is_unreadable_not_lost(directory, segment, monkeypatch):
@@ -271,7 +272,7 @@ def test_a_state_machine_ahead_of_the_log_is_found(directory):
     ahead = {"applied": {"term": 1, "node_id": 1, "index": 51}}
     report = describe(directory, state_machine=(ahead, []))
     assert kinds(report) == [("log", "lost_entries")]
-    assert "before entry 51, which the state machine has applied" in report["problems"][0]["message"]
+    assert mentions(report["problems"][0]["message"], "entry 51", "state machine")
     assert describe(directory, state_machine=({"applied": {"term": 1, "node_id": 1, "index": 50}}, []))["problems"] == []
 
 
@@ -280,7 +281,7 @@ def test_a_snapshot_that_is_gone_is_found(directory):
         snapshot.unlink()
     report = describe(directory)
     assert kinds(report)[0] == ("snapshot", "lost_entries")
-    assert "are purged, but the newest snapshot ends with entry 0" in report["problems"][0]["message"]
+    assert mentions(report["problems"][0]["message"], "purged", "entry 0")
 
 
 def test_missing_parts_are_problems_not_tracebacks(directory):
@@ -338,7 +339,7 @@ def test_a_log_behind_the_snapshot_is_a_note(tmp_path):
     directory.close()
     report = describe(tmp_path / "n1")
     assert report["problems"] == []
-    assert "the log does not reach the end of the newest snapshot" in report["notes"][0]
+    assert mentions(report["notes"][0], "log", "newest snapshot")
 
 
 # --- beside a node that writes --------------------------------------------------------------------

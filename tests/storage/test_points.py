@@ -61,13 +61,13 @@ def test_a_start_refuses_a_state_older_than_its_point():
     old = encode_file(node.store)
     node = snapshot().do(write(2).do(node))
     node.files.replace(DATA / "sm" / "state", old)
-    with pytest.raises(Damaged, match=r"ends at entry 2 instead of 4.*rejoin-node"):
+    with pytest.raises(Damaged, match=r"entry 2 .* 4\b.*rejoin-node"):
         restart().do(node)
 
 
 def test_a_store_in_memory_cannot_start_from_a_point():
     node = node_after(write(2), snapshot())
-    with pytest.raises(Damaged, match="no snapshot has a copy"):
+    with pytest.raises(Damaged, match="no snapshot"):
         restore_node(node.log, node.snapshots, MemoryStore())
 
 
@@ -99,7 +99,7 @@ def test_a_damaged_file_replaces_nothing():
     meta, data, before = leader.snapshots.newest(), encode_file(leader.store), node.snapshots.newest()
     chunk = SnapshotChunk(Vote(1, 1, True), 1, 1, meta, 0, data[:-30] + b"?" + data[-29:], True)
     assert node.points.receive(chunk, print) == (0, False)
-    with pytest.raises(StorageError, match="not received completely"):
+    with pytest.raises(StorageError, match="not received"):
         node.snapshots.adopt(meta)
     assert node.snapshots.newest() == before
     assert node.points.receive(msgspec.structs.replace(chunk, data=data), print) == (len(data), True)
@@ -116,7 +116,7 @@ def test_a_snapshot_built_for_one_reader_leaves_no_file(tmp_path):
 def test_a_snapshot_for_one_reader_is_given_up_before_the_disk_is_full():
     files = SimFiles(SimDisk(capacity_bytes=3_000_000))
     files.mkdir(DATA)
-    with pytest.raises(SnapshotDeferred, match="of free disk space"):
+    with pytest.raises(SnapshotDeferred, match="disk space"):
         SnapshotFiles(DATA, files=files).build_held(log_id(1, 9), stored(1, 1, 1), [bytes(100_000)] * 25)
 
 

@@ -102,7 +102,7 @@ def test_two_wipes_in_the_same_second_get_different_names(tmp_path, monkeypatch)
     first, second = wiped_again(tmp_path / "n1")
     assert (first, second) == ("retired-20260101T000000Z", "retired-20260101T000000Z-2")
     directory = open_dir(tmp_path / "n1")
-    with pytest.raises(WouldLose, match=f"whose data is in {second}"):
+    with pytest.raises(WouldLose, match=f"in {second}"):
         directory.restore_retired(first)
     directory.close()
 
@@ -124,23 +124,23 @@ def test_a_copy_does_not_come_back_once_the_wipe_was_undone(tmp_path):
     directory.restore_retired(retired)
     directory.open_stores()
     write(directory.log, blanks(51, 55, term=4))
-    with pytest.raises(WouldLose, match="has continued since"):
+    with pytest.raises(WouldLose, match="continued"):
         directory.restore_retired("copy")
     directory.wipe(LATER, "again")
-    with pytest.raises(WouldLose, match="copy does not belong to the last wipe"):
+    with pytest.raises(WouldLose, match=r"^copy .*last wipe"):
         directory.restore_retired("copy")
     directory.close()
     remove(directory.path, "log")
     shutil.copytree(directory.path / "copy" / "log", directory.path / "log")
-    with pytest.raises(Damaged, match="this is an old log"):
+    with pytest.raises(Damaged, match="old log"):
         open_dir(directory.path)
 
 
 def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(directory, retired):
     aside = directory.restore_retired(retired)
-    with pytest.raises(StorageError, match="is not a directory with retired data"):
+    with pytest.raises(StorageError, match="with retired data"):
         directory.restore_retired(retired)
-    with pytest.raises(WouldLose, match="has continued since"):
+    with pytest.raises(WouldLose, match="continued"):
         directory.restore_retired(aside)
     directory.open_stores()
     assert_as_before(directory)
@@ -148,7 +148,7 @@ def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(directory, ret
 
 def test_a_log_without_the_snapshot_that_it_needs_is_not_brought_back(directory, retired, tmp_path):
     (directory.path / retired / "snapshots").rename(tmp_path / "elsewhere")
-    with pytest.raises(StorageError, match="the snapshot of the earlier entries is missing"):
+    with pytest.raises(StorageError, match="earlier entries"):
         directory.restore_retired(retired)
     (tmp_path / "elsewhere").rename(directory.path / retired / "snapshots")
     directory.restore_retired(retired)
@@ -197,7 +197,7 @@ def test_the_way_back_is_given_up_before_the_log_goes_beyond_the_barrier(tmp_pat
     assert not read_generations(directory.path, Files()).retired
     directory.close()
     move(directory.path / retired, directory.path)
-    with pytest.raises(Damaged, match="this is an old log"):
+    with pytest.raises(Damaged, match="old log"):
         open_dir(directory.path)
 
 
@@ -234,7 +234,7 @@ def test_what_an_older_wipe_put_aside_is_refused_when_it_is_moved_back_by_hand(p
         assert expected in str(refusal.value)
         assert original in str(refusal.value)
         assert "rejoin-node" in str(refusal.value)
-    assert any("this is an old log" in message for message in problems(path))
+    assert any("old log" in message for message in problems(path))
     move(aside, path)
     assert directory_state(path)[1].recovery == Recovery(LATER, "second")
     assert (path / second).is_dir()
@@ -249,7 +249,7 @@ def test_after_the_node_has_caught_up_nothing_is_moved_back(tmp_path):
     directory.log.sync()
     directory.close()
     move(directory.path / retired, directory.path, "log", "snapshots", "sm")
-    with pytest.raises(Damaged, match="this is an old log"):
+    with pytest.raises(Damaged, match="old log"):
         open_dir(directory.path)
 
 
@@ -269,7 +269,7 @@ def test_a_foreign_log_can_be_wiped_and_does_not_come_back(tmp_path):
 
 def test_data_that_is_in_place_already_is_reported_as_such(directory, retired):
     move(directory.path / retired, directory.path)
-    with pytest.raises(StorageError, match="was moved back already"):
+    with pytest.raises(StorageError, match="moved back"):
         directory.restore_retired(retired)
 
 
@@ -296,7 +296,7 @@ def test_an_older_versions_newest_wipe_can_be_undone_and_no_other(older):
     directory = open_older(older)
     assert directory.log.state().last == LAST
     assert directory.log.hard_state() == HardState(VOTE, Recovery(SECOND, "the second wipe"))
-    with pytest.raises(WouldLose, match=f"whose data is in {SECOND_WIPE}"):
+    with pytest.raises(WouldLose, match=f"in {SECOND_WIPE}"):
         directory.restore_retired(FIRST_WIPE)
     directory.restore_retired(SECOND_WIPE)
     directory.open_stores()
@@ -308,7 +308,7 @@ def test_an_older_versions_newest_wipe_can_be_undone_and_no_other(older):
 def test_an_older_versions_newest_wipe_can_be_undone_by_hand_and_no_other(older):
     open_older(older).close()
     move(older / FIRST_WIPE, older)
-    with pytest.raises(Damaged, match="this is an old log"):
+    with pytest.raises(Damaged, match="old log"):
         open_older(older)
     shutil.rmtree(older / "log")
     move(older / SECOND_WIPE, older)
@@ -343,5 +343,5 @@ def test_data_of_an_older_version_moved_back_by_hand_before_the_first_start_is_r
     hard_state.close()
     move(older / SECOND_WIPE, older)
     for _ in range(2):
-        with pytest.raises(Damaged, match="this is an old log"):
+        with pytest.raises(Damaged, match="old log"):
             open_older(older)

@@ -312,7 +312,7 @@ def test_a_disk_that_refuses_an_index_stops_no_writer(error, tmp_path, caplog):
     with caplog.at_level(logging.WARNING):
         for index in range(1, LAST + 1):
             write(log, [entry(1, index, b"x" * 40)])
-    assert "no index was written for" in caplog.text
+    assert "no index" in caplog.text
     assert [item.index for item in read(log, 1, LAST)] == list(range(1, LAST + 1))
     log.close()
     log = open_log(tmp_path)

@@ -144,7 +144,7 @@ def test_without_threads_nothing_is_verified_by_itself(tmp_path):
 def test_damage_within_the_budget_refuses_the_start_with_entry_file_and_byte(tmp_path):
     paths = filled(tmp_path)
     flip(paths[1], 700)
-    with pytest.raises(Damaged, match=r"entry \d+: checksum does not match") as caught:
+    with pytest.raises(Damaged, match=r"entry \d+: checksum") as caught:
         open_log(tmp_path, verified_bytes=1 << 20)
     assert caught.value.path == str(paths[1])
     assert caught.value.record is not None

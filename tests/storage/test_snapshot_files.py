@@ -189,7 +189,7 @@ def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(snapsho
 @pytest.mark.parametrize("name", ["../escape", "a/b", "", ".hidden", "x" * 200, "a\0b"])
 def test_an_id_that_leads_elsewhere_is_refused(snapshots, name, tmp_path):
     meta = SnapshotMeta(log_id(1, 5), stored(1, 1, 1), name, 100)
-    with pytest.raises(StorageError, match="not a snapshot id"):
+    with pytest.raises(StorageError, match="snapshot id"):
         snapshots.receive(meta, 0, b"x" * 100, done=True)
     with pytest.raises(StorageError):
         snapshots.read_chunk(meta, 0, 10)

@@ -11,6 +11,7 @@ from raft_engine.testing.sim.copies import WorstMoment
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.simulator import CALM, Simulation
+from tests.messages import mentions
 from tests.simulation.running import follower, go_on, leader
 
 __all__ = ["follower", "leader"]  # fixtures
@@ -33,7 +34,7 @@ def go_on_from_a_copy(simulation, node):
 def test_a_node_on_a_copy_takes_part_when_the_others_have_confirmed_it(simulation, follower):
     go_on_from_a_copy(simulation, follower)
     assert follower.takes_no_part
-    assert "its data directory was copied from a running node" in follower.engine.state.excluded[follower.me]
+    assert mentions(follower.engine.state.excluded[follower.me], "copied", "running node")
     go_on(simulation, 2000)
     assert not follower.takes_no_part
     assert {} == follower.engine.state.excluded

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raft_engine.errors import TransportError
-from raft_engine.transport.bootstrap import bootstrap_call
+from raft_engine.transport.bootstrap import ClosedError, NoAnswerError, bootstrap_call
 from raft_engine.transport.handshake import BootstrapHello, encode_handshake
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
@@ -57,7 +57,7 @@ async def test_many_may_ask_at_once(listening):
 async def test_another_cluster_is_refused_before_the_handler_sees_it(listening):
     asked = []
     address = await listening(asked.append)
-    with pytest.raises(TransportError, match="belongs to cluster 'demo', not 'other'"):
+    with pytest.raises(TransportError, match=r"'demo'.*'other'"):
         await bootstrap_call(address, "other", QUERY, 30)
     assert asked == []
 
@@ -69,7 +69,7 @@ async def test_another_wire_version_is_refused(listening):
 
 
 async def test_a_node_without_handler_refuses(listening):
-    with pytest.raises(TransportError, match="does not accept bootstrap requests"):
+    with pytest.raises(TransportError, match="bootstrap requests"):
         await bootstrap_call(await listening(), CLUSTER, QUERY, 30)
 
 
@@ -108,7 +108,7 @@ async def test_a_node_that_stops_while_it_answers_is_reported(start):
     call = asyncio.create_task(bootstrap_call(transport.listening_on, CLUSTER, QUERY, 30))
     await asked.wait()
     await transport.close()
-    with pytest.raises(TransportError, match="did not answer"):
+    with pytest.raises(ClosedError):
         await call
 
 
@@ -116,13 +116,13 @@ async def test_no_listener_at_the_address_is_an_error(listening, start):
     address = await listening()
     transport, _ = await start(BOB, cluster_id="")
     await transport.close()
-    with pytest.raises(TransportError, match="cannot be reached"):
+    with pytest.raises(NoAnswerError, match="reached"):
         await bootstrap_call(transport.listening_on, CLUSTER, QUERY, 30)
-    with pytest.raises(TransportError, match="is not an address"):
+    with pytest.raises(TransportError, match="host:port"):
         await bootstrap_call(address.partition(":")[0], CLUSTER, QUERY, 30)
 
 
 async def test_a_silent_host_is_given_up_in_time():
     async with silent_server() as address:
-        with pytest.raises(TransportError, match=r"did not answer within 0\.05 s"):
+        with pytest.raises(NoAnswerError, match=r"0\.05 s"):
             await bootstrap_call(address, CLUSTER, QUERY, 0.05)

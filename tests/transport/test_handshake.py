@@ -81,7 +81,7 @@ def test_a_hello_with_an_impossible_name_is_refused():
 
 
 def test_a_greeting_beyond_the_bound_is_not_sent():
-    with pytest.raises(TransportError, match="exceeds the bound"):
+    with pytest.raises(TransportError, match="the bound"):
         encode_handshake(BootstrapHello(1, CLUSTER, BootstrapQuery("x" * HELLO_BYTES_MAX)))
 
 

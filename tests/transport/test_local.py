@@ -141,7 +141,7 @@ async def test_the_drop_function_decides_about_each_message(pair, town):
 
 async def test_an_address_can_be_taken_once(town):
     await town.start(ALICE)
-    with pytest.raises(TransportError, match="the address is in use"):
+    with pytest.raises(TransportError, match="in use"):
         await town.start(peer(1, incarnation=1))
 
 

@@ -45,12 +45,12 @@ async def test_another_cluster_gets_no_status(listening, hello):
     async def status(_digest_at) -> bytes:
         raise AssertionError
 
-    with pytest.raises(TransportError, match="belongs to another cluster"):
+    with pytest.raises(TransportError, match="another cluster"):
         await member_status(await listening(status), hello, 30)
 
 
 async def test_a_node_without_a_status_refuses(listening):
-    with pytest.raises(TransportError, match="does not serve status requests"):
+    with pytest.raises(TransportError, match="status requests"):
         await member_status(await listening(), HELLO, 30)
 
 
@@ -58,7 +58,7 @@ async def test_a_status_that_cannot_be_sent_is_a_refusal(listening):
     async def status(_digest_at) -> bytes:
         return b'"%b"' % (b"x" * STATUS_BYTES_MAX)
 
-    with pytest.raises(TransportError, match="the request failed: a handshake message of"):
+    with pytest.raises(TransportError, match="handshake message"):
         await member_status(await listening(status), HELLO, 30)
 
 

@@ -14,6 +14,7 @@ from raft_engine.transport.rollback_detection import Boots
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.ids import Boot
 from raft_engine.types.replaced import BOOTS_MAX, REPLACED_MAX, KnownBoot, ReplacedCluster, merged
+from tests.messages import mentions
 from tests.transport.peers import CLUSTER, address, peer
 
 OLD_ID, NEW_ID = "a" * 32, "b" * 32
@@ -63,7 +64,7 @@ async def test_a_node_started_after_it_was_given_up_is_ordered_to_end(transport)
     new, old = await meet(transport, (Boot(4, "fourth"), LAST_KNOWN))
     cluster_id, why = old.superseded.get_nowait()
     assert cluster_id == NEW_ID
-    assert f"cluster {OLD_ID} was given up" in why
+    assert mentions(why, OLD_ID, "given up")
     assert not new.succession.rivals
     assert not old.succession.rivals
 

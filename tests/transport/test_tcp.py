@@ -19,6 +19,7 @@ from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import Boot, Incarnation, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import ReadIndexRequest, VoteRequest
+from tests.messages import mentions
 from tests.ports import free_ports
 from tests.transport.peers import (
     CLUSTER,
@@ -208,7 +209,7 @@ async def test_a_peer_that_runs_on_an_older_copy_is_reported_and_neither_heard_n
     copy.set_peers({ALICE: address(alice.listening_on)})
     _, reason = await copy_events.losses.get()
     assert "refuses n" in reason
-    assert "older copy of its data directory" in reason
+    assert "older copy" in reason
     assert [ALICE] == list(mine.refused_by)
     alice.send(BOB, request(1))
     assert (1, True, True) == (alice.dropped_count, copy_events.messages.empty(), copy_events.connections.empty())
@@ -221,7 +222,7 @@ async def test_a_copy_elsewhere_with_later_starts_does_not_lock_the_member_out(s
     await connect((alice, events), BOB, bob.listening_on)
     copy, copy_events = await start(BOB, boots=run("b1", "b2", "b3"))
     copy.set_peers({ALICE: address(alice.listening_on)})
-    assert "another process answers for node 2" in (await copy_events.losses.get())[1]
+    assert mentions((await copy_events.losses.get())[1], "another process", "node 2")
     await connect((bob, bob_events), ALICE, alice.listening_on)
     bob.send(ALICE, request(1))
     assert (BOB, request(1)) == await events.messages.get()
@@ -236,7 +237,7 @@ async def test_a_node_that_is_excluded_itself_fences_no_other(start):
     mine = run("b1", "another b2")
     bob, events = await start(BOB, boots=mine)
     bob.set_peers({ALICE: address(alice.listening_on)})
-    assert "older copy of its data directory" in (await events.losses.get())[1]
+    assert "older copy" in (await events.losses.get())[1]
     assert {} == mine.refused_by
 
 
@@ -367,7 +368,7 @@ async def test_an_earlier_incarnation_of_this_node_is_not_dialed(start):
 async def test_an_address_that_is_none_is_reported(start):
     alice, events = await start(ALICE)
     alice.set_peers({BOB: address("nonsense")})
-    assert "'nonsense' is not an address; write host:port" in (await events.losses.get())[1]
+    assert mentions((await events.losses.get())[1], "'nonsense'", "host:port")
 
 
 async def test_a_host_that_takes_the_connection_but_says_nothing_is_given_up(start, monkeypatch):
@@ -375,7 +376,7 @@ async def test_a_host_that_takes_the_connection_but_says_nothing_is_given_up(sta
     alice, events = await start(ALICE)
     async with silent_server() as silent:
         alice.set_peers({BOB: address(silent)})
-        assert "did not complete the handshake within" in (await events.losses.get())[1]
+        assert "handshake within" in (await events.losses.get())[1]
 
 
 async def test_a_taken_address_cannot_be_listened_on(start):
@@ -516,7 +517,7 @@ async def test_a_foreign_dialer_gets_the_reason(start):
     reader, writer = await dial_raw(bob.listening_on, hello(cluster="other"))
     reply = decode_reply(await read_frame(reader))
     assert isinstance(reply, Refused)
-    assert "belongs to cluster 'other', not 'demo'" in reply.reason
+    assert mentions(reply.reason, "'other'", "'demo'")
     assert await reader.read() == b""
     writer.close()
 

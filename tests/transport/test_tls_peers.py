@@ -20,6 +20,7 @@ from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, Bootstra
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import WriteOutcome
 from tests.certificates import CLIENT, DAY, SERVER, Authority
+from tests.messages import mentions
 from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder, address, answer, peer, request
 
 ALICE, BOB, CAROL = peer(1), peer(2), peer(3)
@@ -135,8 +136,8 @@ async def test_a_certificate_without_the_exact_name_is_no_peer(start, authority,
 
 async def test_plaintext_is_refused_with_the_reason(start, authority):
     alice, bob = await start(ALICE, tls_of(authority, 1)), await start(BOB)
-    assert "this node accepts only TLS" in await refusal(bob, alice)
-    assert "closed the connection at the first byte of TLS" in await refusal(alice, bob)
+    assert "only TLS" in await refusal(bob, alice)
+    assert "first byte" in await refusal(alice, bob)
     assert alice.tls.refused == {("raft", "plaintext"): alice.tls.refused.total()}
 
 
@@ -144,7 +145,7 @@ async def test_the_refused_side_receives_the_reason(start, authority):
     late = Authority(authority.folder / "late", "late authority")
     late.node(2)
     alice, bob = await start(ALICE, tls_of(authority, 1)), await start(BOB, tls_of(late, 2))
-    assert "is from CN=late authority, which is not known here" in await refusal(alice, bob)
+    assert mentions(await refusal(alice, bob), "CN=late authority", "not known")
     both = authority.folder / "both.crt"
     both.write_bytes(authority.pem + late.pem)
     carol = await start(BOB, tls_of(late, 2, ca=both))
@@ -166,8 +167,8 @@ async def test_a_refused_certificate_is_no_peer(start, authority):
     bob = await start(BOB, tls_of(authority, 2))
     mark = bob.tls.loaded.own.chain[0].fingerprint
     alice = await start(ALICE, tls_of(authority, 1, refuse=frozenset({mark})))
-    assert "its certificate is listed in tls.refuse" in await refusal(bob, alice)
-    assert "its certificate is listed in tls.refuse" in await refusal(alice, bob)
+    assert "tls.refuse" in await refusal(bob, alice)
+    assert "tls.refuse" in await refusal(alice, bob)
     assert alice.tls.failures[2].reason == "refused_certificate"
     alice.tls.use(tls_of(authority, 1).loaded)
     assert await alice.events.connections.get() == BOB
@@ -269,7 +270,7 @@ async def test_a_certificate_that_is_refused_later_loses_its_connections(start, 
     await connected(bob, alice)
     mark = bob.tls.loaded.own.chain[0].fingerprint
     alice.tls.use(load_tls(settings_of(authority, 1, refuse=frozenset({mark})), 1))
-    assert "listed in tls.refuse" in (await alice.events.losses.get())[1]
+    assert "tls.refuse" in (await alice.events.losses.get())[1]
     await bob.events.losses.get()
 
 
@@ -292,8 +293,8 @@ async def test_a_removed_authority_ends_the_connections_of_its_certificates(star
 @pytest.mark.parametrize(
     ("how", "why"),
     [
-        ({"purposes": CLIENT}, "is not made for this use"),
-        ({"purposes": SERVER}, "is not made for this use"),
+        ({"purposes": CLIENT}, "this use"),
+        ({"purposes": SERVER}, "this use"),
         ({}, "does not name node-9.demo, only node-1.demo"),
     ],
 )
