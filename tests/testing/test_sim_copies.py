@@ -166,3 +166,7 @@ def test_the_profiles_of_copies_together_have_every_kind():
     rates = [copies_profile_of(seed).faults for seed in range(20)]
     for name in ("copies_per_s", "moves_per_s", "clones_per_s", "undone_wipes_per_s", "suspensions_per_s", "resumes_per_s"):
         assert any(getattr(faults, name) > 0 for faults in rates), name
+
+
+def test_nodes_exchange_their_boots_when_only_memory_is_restored():
+    assert replace(CALM, resumes_per_s=0.5).exchanges_starts

@@ -159,10 +159,10 @@ class Faults:
     def exchanges_starts(self) -> bool:
         """Return whether nodes exchange the history of their boots, as they do over TCP.
 
-        They do so only in runs in which directories are copied. In other runs, a node on an older
-        image of its disk must be detected by the entries that it lacks.
+        They do so only in runs in which directories are copied or memory is restored. In other runs,
+        a node on an older image of its disk must be detected by the entries that it lacks.
         """
-        return self.copies_per_s + self.moves_per_s + self.clones_per_s + self.undone_wipes_per_s > 0
+        return self.copies_per_s + self.moves_per_s + self.clones_per_s + self.undone_wipes_per_s + self.resumes_per_s > 0
 
 
 CALM: Final = Faults(
