@@ -18,13 +18,23 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from tests.acceptance.cluster import DEADLINE_S, Ran
+from tests.acceptance.cluster import CALM, DEADLINE_S, Ran
 from tests.acceptance.lived_in import LivedIn
 from tests.samples import Comparison, commands, comparing, sections
 
-__all__ = ["Reader", "commands", "reading", "sections"]
+__all__ = ["Reader", "calm", "commands", "reading", "sections"]
 
 ADDRESS = re.compile(r"\b(?:10\.0\.0\.|n)(\d):(7101|9101)\b")
+
+
+def calm(settings: Path) -> None:
+    """Lengthen the election timeouts in a node.toml that raftctl wrote.
+
+    With the defaults, a busy machine may hold an election between two commands of a page.
+    """
+    text = settings.read_text()
+    if "[raft]" not in text:
+        settings.write_text(f"{text}\n[raft]\n" + "".join(f"{name} = {value}\n" for name, value in CALM.items()))
 
 
 class Reader:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raft_engine.sync import connect
-from tests.acceptance.cluster import Cluster, Node, wait_until
+from tests.acceptance.cluster import Cluster, Node
 from tests.acceptance.releases import source_of
 from tests.kv.database_files import execute
 from tests.service.lottery import Lottery
@@ -51,8 +51,8 @@ def test_no_node_is_wiped_when_every_voter_is_damaged(cluster: Cluster):
     cluster.start()
     for node in cluster:
         assert node.client.get("/v1/digest", params={"wait": "60s"}).status_code == 500
-    wait_until(lambda: [node for node in cluster if not node.status()["out_of_service"]], "one node is the last resort")
-    leader = cluster.leader()
+        node.wait(lambda status: "state_damaged" in alarms(status), "the alarm")
+    leader = cluster[cluster.until_leader(lambda status: not status["out_of_service"], "the last resort leads")["node_id"]]
     assert [leader.get(f"key{node.node_id}").status_code for node in cluster] == [
         500 if node is leader else 200 for node in cluster
     ]

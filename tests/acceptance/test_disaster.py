@@ -35,12 +35,12 @@ def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
     return survivor, lost
 
 
-def make_plan(cluster: Cluster, survivor: Node, lost: list[Node], *options: str) -> dict:
+def make_plan(cluster: Cluster, survivor: Node, lost: list[Node], *options: str, more: dict | None = None) -> dict:
     """Plan to go on with the survivor alone; return the plan."""
     report = cluster.directory / "report.json"
     report.write_text(cluster.raft_engine("inspect", survivor.data, "-o", "json").stdout)
     given_up = [option for node in lost for option in ("--lost", f"{node.node_id}=burnt")]
-    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", *options, more=SHORT_TIMEOUTS)
+    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", *options, more=more)
     return json.loads((cluster.directory / "plan.json").read_text())["plan"]
 
 
@@ -130,7 +130,7 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(c
         cluster.raft_engine("backup", node.data, cluster.directory / f"n{node.node_id}.raftbackup")
     file = f"n{lost[0].node_id}.raftbackup"
     restored = cluster.raftctl(
-        "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--unconfirmed", "--yes", more=SHORT_TIMEOUTS
+        "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--unconfirmed", "--yes"
     )
     assert "restored: 1 key" in restored.stdout
     assert survivor.read("old") == b"x"
@@ -142,7 +142,7 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluste
     survivor.kill()
     for node in lost:
         node.pause()
-    make_plan(cluster, survivor, lost, "--override", "lost-silent")
+    make_plan(cluster, survivor, lost, "--override", "lost-silent", more=SHORT_TIMEOUTS)
     for node in lost:
         node.resume()
     follow_plan(cluster, survivor)

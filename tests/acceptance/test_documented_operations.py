@@ -64,6 +64,7 @@ class Site:
         return self.cluster.address(node_id) if self.balancer else self.cluster.machines[node_id].url
 
     def lead(self, node_id: int) -> None:
+        self.cluster.healthy()  # a new leader refuses a transfer to a node that it still probes
         if self.cluster.leader().node_id != node_id:
             self.cluster.ask_leader("/v1/trigger/transfer-leader", {"to": node_id})
         wait_until(lambda: self.cluster.leader().node_id == node_id, f"node {node_id} leads")
@@ -104,8 +105,8 @@ def cluster(site: Site) -> Iterator[LivedIn]:
         site.cluster.healthy()
         yield site.cluster
         load.more(1)
-    assert site.cluster.is_whole()
     site.cluster.settled()
+    assert site.cluster.is_whole()
     for node in site.cluster:
         assert missing(load, node) == []
         assert {key: node.read(key) for key in KEYS} == KEYS
@@ -330,6 +331,7 @@ def test_observing(lived_in: LivedIn):
     with reading(cluster, "observing.md", DOCTOR) as page:
         page.next(code=10)
     cluster[3].start()
+    cluster.healthy()
 
 
 def test_inspect(lived_in: LivedIn, tmp_path):
@@ -339,6 +341,7 @@ def test_inspect(lived_in: LivedIn, tmp_path):
     lived_in[1].terminate()
     copy = shutil.copytree(lived_in[1].data, tmp_path / "n1", ignore=shutil.ignore_patterns("retired-*"))
     lived_in[1].start()
+    lived_in.healthy()
     for segment in copy.glob("log/*.seg"):
         segment.write_bytes(segment.read_bytes().replace(b"will be damaged", b"WILL BE DAMAGED"))
     with reading(lived_in, "troubleshooting.md", "inspect") as page:

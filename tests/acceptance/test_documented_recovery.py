@@ -9,10 +9,11 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
+from functools import partial
 
 import httpx
 
-from tests.acceptance.cluster import ROOT, Load, missing, read_all, wait_until
+from tests.acceptance.cluster import ROOT, Load, Node, missing, read_all, wait_until
 from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
 from tests.kv.database_files import flip
@@ -127,6 +128,11 @@ def test_restore_keys(lived_in: LivedIn):
 
 
 def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: LivedIn):
+    # The sample needs a time at which node 1 was up to date. A node records one only every 10 seconds, and
+    # the plan ignores a record of entries that the kill kept from the disk.
+    contact = lived_in[1].data / "contact.json"
+    contact.unlink(missing_ok=True)
+    wait_until(contact.exists, "node 1 records that it is up to date")
     with Load(lived_in, "two/") as load:
         load.more(50)
         lived_in[1].kill()
@@ -192,6 +198,12 @@ def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
     assert_sound(lived_in, load)
 
 
+def meets_its_damage(node: Node) -> bool:
+    """An error alone proves nothing, because a node that is not ready replies with one too."""
+    is_error = node.get(f"hit/{node.node_id}", consistency="stale").is_error
+    return is_error and "state_damaged" in [alarm["code"] for alarm in node.status()["alarms"]]
+
+
 def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: LivedIn):
     values = {node_id: b"damaged on node %d" % node_id for node_id in VOTERS}
     with Load(lived_in, "before/") as load:
@@ -206,7 +218,8 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
             flip(database, found.start())
     lived_in.start()
     for node in lived_in:
-        wait_until(lambda node=node: node.get("hit/" + str(node.node_id), consistency="stale").is_error, "the damage is met")
+        wait_until(partial(meets_its_damage, node), "the damage is met")
+    lived_in.until_leader(lambda leader: not leader["out_of_service"], "one node is the last resort")
     assert "--skip-damaged" in lived_in.raftctl("backup", "save", "whole.raftbackup", code=5).stderr
     saved = lived_in.raftctl("backup", "save", "intact.raftbackup", "--skip-damaged", "--node", "2", "-o", "json", code=14)
     assert (saved.data["left_out"]["keys"], saved.data["recorded"]) == (["hit/2"], False)

@@ -16,7 +16,7 @@ import pytest
 
 from raftctl.client.listening import accepts_connections
 from tests.acceptance.cluster import DEADLINE_S, wait_until
-from tests.acceptance.pages import Reader, commands, sections
+from tests.acceptance.pages import Reader, calm, commands, sections
 from tests.samples import comparing
 
 SET_UP = "A cluster on three machines"
@@ -53,6 +53,7 @@ class Machines(Reader):
         self.until_listening(*nodes)
 
     def start(self, command, folder):
+        calm(folder / "node.toml")
         words = [sys.executable, "-m", "raft_engine", *command.split()[1:]]
         with (folder / "log").open("w") as log:
             self.processes.append(subprocess.Popen(words, cwd=folder.parent, env=self._cluster.environment(), stderr=log))

@@ -14,7 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from raftctl.local_cluster import Sandbox
 from tests.acceptance.cluster import DEADLINE_S, ROOT
+from tests.acceptance.pages import calm
 from tests.ports import free_sandbox_port
 from tests.samples import commands, comparing, sections
 
@@ -34,6 +36,12 @@ class Script:
         (programs / "raftctl").chmod(0o755)
         Path(tool.directory, "examples").symlink_to(ROOT / "examples")
         self._environment = tool.environment(PATH=f"{programs}:{os.environ['PATH']}", NO_PROXY="*")
+
+    def prepare_calm_cluster(self):
+        """Write the files that `dev up` will find, so that leadership changes only when a command asks for it."""
+        sandbox = Sandbox.create(Path(self._environment["RAFTCTL_DEV_DIR"]), 3, self.port)
+        for settings in sandbox.directory.glob("*/node.toml"):
+            calm(settings)
 
     def run(self, command, code=0):
         line = command.replace("raftctl dev up", f"raftctl dev up --base-port {self.port}")
@@ -89,6 +97,7 @@ def test_the_readme_sets_up_three_machines_as_the_tested_page_does():
 
 
 def test_the_quick_start(script):
+    script.prepare_calm_cluster()
     script.follow(comparing(QUICKSTART, "Start a cluster"))
     script.follow(comparing(QUICKSTART, "Write and read"))
     script.follow(comparing(QUICKSTART, "Force an election"))
@@ -102,6 +111,7 @@ def test_the_quick_start(script):
 
 @needs_jq
 def test_the_script_for_cron(script):
+    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     script.follow(comparing(SCRIPTING, "A complete script"))
     assert "no snapshot" not in script.run("examples/nightly.sh dev").stdout
@@ -111,6 +121,7 @@ def test_the_script_for_cron(script):
 
 
 def test_the_json_documents(script):
+    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     refusal = "raftctl purge-log --upto 1200 --node 2 --yes -o json"
     assert script.follow(comparing(SCRIPTING, "Errors"), {refusal: 5}).stdout == ""
@@ -122,6 +133,7 @@ def test_the_json_documents(script):
 
 @needs_jq
 def test_the_samples_of_the_http_api(script):
+    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     script.run("raftctl trigger snapshot --all")
     leader = script.data("raftctl status")["leader"]

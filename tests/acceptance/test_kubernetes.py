@@ -16,7 +16,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.acceptance.cluster import ROOT, wait_until
+from tests.acceptance.cluster import DEADLINE_S, ROOT, wait_until
 from tests.acceptance.kubernetes_page import commands_of, manifest
 
 USER = "10001"
@@ -152,7 +152,8 @@ class Pods:
         """As a probe of the kubelet, which names the address of the pod and checks no certificate."""
         headers = {"Authorization": f"Bearer {(self.directory / token).read_text().strip()}"} if token else {}
         try:
-            return httpx.get(f"https://{address(pod)}:9101{path}", headers=headers, verify=False, trust_env=False)
+            url = f"https://{address(pod)}:9101{path}"
+            return httpx.get(url, headers=headers, verify=False, trust_env=False, timeout=DEADLINE_S)
         except httpx.TransportError:
             return None
 

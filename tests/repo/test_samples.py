@@ -45,6 +45,7 @@ def test_a_section_that_is_read_without_its_samples_does_not_count():
     [
         ("entry 18204, 1,204 keys, 96.2 MiB", "entry 7, 1 key, 514 bytes"),
         ("took 0.7 s at 2026-12-18 14:00:07Z", "took 12 ms at 2027-01-02 03:04:05Z"),
+        ("is 3.4 s old", "is 1 m 05 s old"),
         ("on nodes 1, 2 and 3", "on node 2"),
         ("run 20261226T034002Z-drain-4-6b76 ended", "run 20270101T000000Z-drain-1-abcd ended"),
         ("sha256 4bd4b576e481ffa7…", "sha256 abcdefabcdefabcd…"),
