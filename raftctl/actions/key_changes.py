@@ -78,7 +78,7 @@ class Changes:
     """Changes in a private temporary file.
 
     Raises:
-        CtlError: `target_failed`.
+        CtlError: `target_failed` if the temporary file cannot be written.
     """
 
     def __init__(self) -> None:
