@@ -104,7 +104,9 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
             raise UnreadableTextError(f"{name} has a Markdown fence in line {fence}", "remove the lines with ```") from error
         if changed:
             raise UnreadableTextError(f"{name} {changed}", "write plain characters: \" ' - and a space") from error
-        raise UnreadableTextError(f"{name} is not TOML: {error}", "") from error
+        is_repeated = re.match("Cannot (declare|overwrite)", str(error)) is not None
+        hint = "a table or key may appear only once, so merge it with the earlier one" if is_repeated else ""
+        raise UnreadableTextError(f"{name} is not TOML: {error}", hint) from error
     except RecursionError as error:
         raise UnreadableTextError(f"{name} is not TOML: it is nested too deeply", "") from error
 

@@ -22,6 +22,8 @@ from raftctl.checks.etcd.restore import etcdutl_rules, members_known, same_clust
 from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Member
 from raftctl.cluster.observation import Observation
+from raftctl.config.reading import parse_toml
+from raftctl.errors import CtlError
 from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
 
@@ -169,6 +171,12 @@ def test_a_lost_data_directory_is_made_for_the_owner_of_its_parent(tmp_path, exc
     os.chown(tmp_path, 1234, 1234)
     assert exchange("load") == (0, "new", "new")
     assert {path.stat().st_uid for path in (tmp_path / "data", tmp_path / "data/member/snap/db")} == {1234}
+
+
+def test_a_second_table_for_a_member_is_refused_with_a_hint():
+    with pytest.raises(CtlError) as raised:
+        parse_toml("[contexts.cp.nodes.1]\n[contexts.cp.nodes.1]\n", "config.toml")
+    assert "merge it with the earlier one" in str(raised.value.hint)
 
 
 @pytest.mark.parametrize("line", ["", "cp.db --from-survivor"])
