@@ -256,8 +256,10 @@ class MemberDriver:
             self._run_verb(verb, values, stdin)
         elif verb == "stop":
             self._local.stop()
-        else:
-            self._show(self._local.wipe() if verb == "wipe" else f"$ {self._local.start(values['initial_cluster'])}")
+        elif verb == "wipe":
+            self._show(self._local.wipe())
+        elif not self.machine.listens():  # a run that was killed may have started it
+            self._show(f"$ {self._local.start(values['initial_cluster'])}")
 
     def _run_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None) -> None:
         run, machine = self._run, self.machine
