@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.backup_record import RECORD_KEY
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.messages import Member, Place, Status, hash_of, header_of, members_of, status_of
-from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
+from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, options_to_join
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
@@ -227,9 +227,7 @@ class EtcdClient:
         """
         member = self._poller.members[node]
         if not member.name:
-            raise CtlError(
-                "refused", f"node {node} has never started", hint=Advice("start it, or", Command("member remove", node))
-            )
+            raise CtlError("refused", f"node {node} has never started", hint=for_unstarted(node, member))
         client_url = self._poller.urls.get(node) or self._poller.urls_of(member)[0]
         return Place(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
 

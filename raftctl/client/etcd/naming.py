@@ -1,11 +1,12 @@
-"""Finds the member of etcd that a person means by a number, a name or an id; and names the options
-of a new one.
+"""Finds the member of etcd that a person means by a number, a name or an id; and says how to
+start a new one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.client.etcd.messages import Member
 from raftctl.config.node_number import node_number
 from raftctl.errors import CtlError, usage
@@ -47,6 +48,22 @@ def _described(number: int, member: Member) -> str:
 def initial_cluster_of(members: Iterable[Member], names: Mapping[int, str] | None = None) -> str:
     """Return the value of --initial-cluster. `names`: by id, of members that have never started."""
     return ",".join(f"{(names or {}).get(one.id, one.name)}={url}" for one in members for url in one.peer_urls)
+
+
+def for_unstarted(number: int, member: Member) -> Advice:
+    """Return advice for a member without a name. A restored member has none either until it has run with its new data."""
+    replace = Command("replace-node", number, with_=f"{NAME}={next(iter(member.peer_urls), URL)}")
+    as_voter = Advice(
+        "if a restore is unfinished, resume that run on the machine where it began",
+        "otherwise, to add the member again with an empty data directory",
+        replace,
+    )
+    return Advice(
+        "start it with the options that were printed",
+        None if member.is_learner else as_voter,
+        "if it is no longer wanted",
+        Command("member remove", number),
+    )
 
 
 def options_to_join(name: str, initial_cluster: str) -> str:

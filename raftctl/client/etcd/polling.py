@@ -18,6 +18,7 @@ from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.messages import Member, Status, header_of, members_of, status_of
+from raftctl.client.etcd.naming import for_unstarted
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.parallel import ask_each
 from raftctl.cluster import models
@@ -197,8 +198,7 @@ class Poller:
         if reply is None:
             silent = {host_and_port(url): error for url, error in failed.items()}
             error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
-            start_it = Advice("start it with the options that were printed, or", Command("member remove", number))
-            never = NodeError("not_started", "was added, but has never started", Advice(start_it))
+            never = NodeError("not_started", "was added, but has never started", for_unstarted(number, member))
             error = error or (never if not member.name else NodeError("unreachable", "another member answers at its URL"))
             return NodeReport(
                 node_id=number, management=address.management, raft=address.raft, name=member.name, error=error

@@ -69,10 +69,12 @@ class EtcdReplace(Runbook):
         names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
         state = EtcdReplaceState(cluster=observed.cluster, old_first=old_first, name=name, peer_url=url)
         state.as_learner = not old_first or len(observed.membership.voters) % 2 == 0
-        if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            state.old_id = session.etcd.place_of(old).old_id
+        is_url_free = not has_peer_url(observed, url)
+        if (member := session.etcd.listed_members().get(old)) is not None:
+            state.old_id = f"{member.id:x}"
+            is_url_free |= old_first and not member.name and url in member.peer_urls  # rejoin-node needs a name
         leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
-        is_free = not has_peer_url(observed, url) and name not in names
+        is_free = is_url_free and name not in names
         return Plan(
             cluster=observed.cluster,
             what=f"replace node {old} of cluster {observed.cluster} with {name}",
