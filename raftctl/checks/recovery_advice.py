@@ -22,6 +22,7 @@ from raftctl.text import node_list
 _RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan", REPORT))
 _NO_QUORUM: Final = Advice("the node can rejoin empty only while a quorum of the other voters is up", _RECOVER)
 _CHECK_ENDPOINTS: Final = "check that this machine can reach the nodes' endpoints"
+_LOOK_AGAIN: Final = "if they have just failed, check again in a few seconds, when the other members have noticed"
 
 FOR_SILENT_LEADER: Final = Advice(
     "if the leader has just failed, the other voters elect a new one by themselves",
@@ -215,7 +216,8 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     silent = [node for node in down if observed.status(node) is None]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"
     if observed.doubt_of_lost_quorum or (silent and all(map(observed.answers_only_leader, silent))):
-        return Advice(_CHECK_ENDPOINTS, f"if the nodes are down, start {node_list(silent)} with {had}" if silent else "")
+        start = f"if the nodes are down, start {node_list(silent)} with {had}" if silent else ""
+        return Advice(_CHECK_ENDPOINTS, start, _LOOK_AGAIN if observed.is_etcd else "")
     if observed.is_etcd:
         return Advice(
             f"start {node_list(silent)} with the old data directory", "if a majority is destroyed", TO_RESTORE_ETCD

@@ -45,7 +45,6 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
-from raftctl.runbook.journal import RunFile
 from raftctl.runbook.past_runs import open_runs
 from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
@@ -136,7 +135,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
     tokens = _own_tokens(session)
     run = current_run(session, now)
     lock = visible_lock(session, now) if run is not None and run.running else None
-    runs = open_runs(session, now)
+    unfinished, half_restored = _unfinished(session, now)
     return DoctorInput(
         before=before,
         now=now,
@@ -155,8 +154,8 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         known_cluster=known.id if known is not None else "",
         lost_cluster=known.lost if known is not None else "",
         living_cluster=_living_cluster(session, now),
-        unfinished_runs=_unfinished(session, now, runs),
-        half_restored=next((run.run_id for run in runs[:1] if _has_loaded_members(run)), None),
+        unfinished_runs=unfinished,
+        half_restored=half_restored,
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=run,
         lock_left_s=lock.left_s if lock is not None else None,
@@ -279,16 +278,14 @@ def _authorities(session: Session) -> Sequence[Certificate]:
     ]
 
 
-def _has_loaded_members(run: RunFile) -> bool:
-    return run.began.get("command") == "etcd-restore" and "load" in run.progress.begun
+def _unfinished(session: Session, observed: Observation) -> tuple[dict[str, Advice], str | None]:
+    """Return how to end each open run, and the id of the latest one if it has left the nodes with mixed data."""
+    if not (runs := open_runs(session, observed)):
+        return {}, None
+    from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads every runbook)
 
-
-def _unfinished(session: Session, observed: Observation, runs: Sequence[RunFile]) -> dict[str, Advice]:
-    if not runs:
-        return {}
-    from raftctl.runbook.resume_advice import how_to_end  # noqa: PLC0415 (it loads every runbook)
-
-    return {run.run_id: how_to_end(session, observed, run) for run in runs}
+    advice = {run.run_id: how_to_end(session, observed, run) for run in runs}
+    return advice, runs[0].run_id if has_mixed_data(runs[0]) else None
 
 
 def _item(one: Diagnosis) -> dict[str, object]:

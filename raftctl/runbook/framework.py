@@ -95,6 +95,8 @@ Rules = Callable[["Run", Observation], Sequence[Finding]]
 """Returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
 AWAITS_OPERATOR: Final = "needs_operator"
 """The error of a step whose person has not acted yet."""
+AS_REQUESTED: Final = "as requested"
+"""The cause of a rollback that `runs abort` begins."""
 _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
@@ -238,6 +240,14 @@ class Runbook(abc.ABC):
         """Return whether the steps so far have taken the quorum away, as planned."""
         return False
 
+    def has_mixed_data(self, progress: RunProgress) -> bool:  # noqa: ARG002 (overrides need the progress)
+        """Return whether the nodes may hold the data of two clusters, so that none may be started by hand."""
+        return False
+
+    def why_final(self, run: Run) -> str:  # noqa: ARG002 (overrides need the run)
+        """Return why no rollback is possible, if that is known without a request; else an empty string. Plans show it."""
+        return ""
+
     def why_no_undo(self, run: Run) -> str | None:  # noqa: ARG002 (overrides need the run)
         """Return why the started steps can no longer be undone, None if no reason is known."""
         return None
@@ -251,7 +261,8 @@ class Runbook(abc.ABC):
         """Return what the operator should do when the run needs attention. `way_back`: the run can
         still be undone.
         """
-        return Advice(see("status"), run.how_to_continue(self, way_back=way_back, when="once the cause is fixed"))
+        when = "" if run.is_abort_refused else "once the cause is fixed"
+        return Advice(see("status"), run.how_to_continue(self, way_back=way_back, when=when))
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (overrides need the run)
         """Return the results of a finished run; by default its state."""
@@ -286,6 +297,8 @@ class Run:
         self._lock = lock
         self.is_resumed = bool(progress.begun)
         """Whether an earlier process has begun the run, and this one has not finished a step yet."""
+        self.is_abort_refused = False
+        """Whether the run ends only because it was too late for `runs abort`, so that nothing has failed."""
         self._step = ""
         self._guarded: tuple[str, Rules | None] = ("", None)
         runbook.state = state_of(progress.facts, runbook.state_type)
@@ -581,7 +594,9 @@ class Run:
         to continue.
         """
         self.write("no_way_back", why=reason)
-        message = f"{error.message}; the run cannot be rolled back, because {reason}"
+        self.is_abort_refused = (error.code, error.message) == ("aborted", AS_REQUESTED)
+        message = f"the run cannot be rolled back, because {reason}"
+        message = message if self.is_abort_refused else f"{error.message}; {message}"
         try:
             self._lock.keep()
             runbook.secure(self)

@@ -61,12 +61,18 @@ def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) ->
         for one in found:
             is_warning = one.verdict.refuses and not decides
             findings.setdefault(one.rule, msgspec.structs.replace(one, verdict=Verdict.WARN) if is_warning else one)
+    notes = ["the checks are repeated before each step"]
+    if why := runbook.why_final(run):
+        notes = [f"a rollback is no longer possible, because {why}", *([] if undo else notes)]
+        steps = [] if undo else steps
+    elif not undo:
+        notes[0] += ", and a failure rolls the run back if that is still possible"
     return Plan(
         cluster=runbook.state.cluster or observed.cluster,
         what=what,
         findings=[*findings.values()],
         steps=sentences(steps, undo=undo),
-        notes=["the checks are repeated before each step" + ("" if undo else ", and a failure rolls the run back")],
+        notes=notes,
         tier=tier,
         node=runbook.node,
     )

@@ -15,6 +15,14 @@ from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
 
 
+def has_mixed_data(file: RunFile) -> bool:
+    """Return `Runbook.has_mixed_data` for a run; false if this version does not know its runbook."""
+    try:
+        return runbook_of(file.began).has_mixed_data(file.progress)
+    except CtlError:
+        return False
+
+
 def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice:
     """Return the commands that end a run, and say if a rule of its next step would refuse a resume."""
     if not file.next_commands:

@@ -36,7 +36,7 @@ from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
-from raftctl.runbook.framework import Plan, Run, Runbook
+from raftctl.runbook.framework import AS_REQUESTED, Plan, Run, Runbook
 from raftctl.runbook.journal import (
     FORMAT,
     RESUMABLE,
@@ -671,7 +671,7 @@ def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journ
     failed.
     """
     what, cause = (
-        ("the run was aborted", "as requested") if why is None else ("finished the rollback of a run that had failed", why)
+        ("the run was aborted", AS_REQUESTED) if why is None else ("finished the rollback of a run that had failed", why)
     )
     with _releasing(runbook, run, journal, lock):
         signals.ignore_all()

@@ -21,6 +21,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.restore import best_copy, left_out_stopped, no_new_writes, old_cluster_stopped, quorum_lost
@@ -44,6 +45,7 @@ from raftctl.runbook.etcd.restore_plan import (
     EtcdRestoreParams,
     EtcdRestoreState,
     listening,
+    never_start,
     new_cluster_id,
     plan_restore,
     restores,
@@ -56,6 +58,7 @@ from raftctl.text import human_bytes, human_seconds, node_list
 
 _ELECTS_S: Final = 10.0
 """A majority of members that all run has a leader after this time."""
+_SERVES: Final = "the restored cluster may have accepted writes"
 
 
 class EtcdRestore(Runbook):
@@ -295,6 +298,13 @@ class EtcdRestore(Runbook):
 
     # -- undo --------------------------------------------------------------------------------------
 
+    def has_mixed_data(self, progress: RunProgress) -> bool:
+        return "load" in progress.begun
+
+    def why_final(self, run: Run) -> str:
+        serves = self.state.serves or any(cluster == self._cluster_id for _node, cluster in self._sighted(run))
+        return _SERVES if serves and run.has_begun("start") and self._successor(run) is None else ""
+
     def why_no_undo(self, run: Run) -> str | None:
         """Judge by the answers. A member that runs does not answer until its first quorum, so wait for an election."""
         if self._successor(run) is not None or not run.has_begun("start"):
@@ -303,7 +313,7 @@ class EtcdRestore(Runbook):
         while True:
             self._note_serving(run, clusters := self._clusters(run))
             if self.state.serves:
-                return "the restored cluster may have accepted writes"
+                return _SERVES
             if len(listening(self.params.members).keys() - clusters.keys()) < majority(len(self._nodes)) or not again():
                 return None
 
@@ -342,7 +352,7 @@ class EtcdRestore(Runbook):
                 except CtlError as error:
                     if "not-serving" in error.rule_ids:
                         self._note_serving(run, self._clusters(run))
-                        raise point_of_no_return("the restored cluster may have accepted writes") from error
+                        raise point_of_no_return(_SERVES) from error
                     failed[node] = error
         state.back = [*state.back, *(node for node in touched if node not in failed)]
         run.save()
@@ -484,7 +494,7 @@ class EtcdRestore(Runbook):
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         known = {name: getattr(self.state, name) for name in ("snapshot", "snapshot_revision", "backup", "retired", "hash")}
         more = {"nodes": self._nodes, "revision": self.state.revision_now, "bumped": self.params.etcdutl.bumps}
-        return {"cluster_id": self._cluster_id} | known | more
+        return {"cluster_id": self._cluster_id} | known | more | {"left_out": sorted(self.params.given_up)}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         clients = (
@@ -499,6 +509,7 @@ class EtcdRestore(Runbook):
             f"  clients:   {clients}",
             f"  old data:  {data['retired']} in each data directory",
             *([f"  snapshot:  {data['backup']}"] if data["backup"] else []),
+            *([f"  warning:   {never_start(data['left_out'])}"] if data.get("left_out") else []),
         ]
 
 

@@ -6,7 +6,7 @@ import hashlib
 import secrets
 import shutil
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -187,13 +187,13 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     ]
     source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
     bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
-    steps = [
-        *([f"save a snapshot of node {best.node_id} in the directory of the journal"] if best else []),
+    saved = f"of node {best.node_id} in the directory of the journal" if best else "if a member answers by then"
+    places = [f"node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}" for one in machines]
+    steps: list[Hint] = [
+        f"save a snapshot {saved}",
         f"prepare the new data of {node_list(nodes)} from {source}{bumped}",
-        *(
-            f"stop node {one.node} ({one.place.name} at {one.place.client_url}) and replace its data {one.how_driven}"
-            for one in machines
-        ),
+        f"stop {node_list(nodes)}",
+        Advice(*(f"replace the data of {place}" for place in places)),
         "start the members as a new cluster (no rollback is possible once a majority runs)",
         f"compare their data, and switch context {cluster} to the new cluster",
     ]
@@ -241,8 +241,13 @@ def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> l
         )
     notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
     if left:
-        notes.append(f"{node_list(left, 'is', 'are')} left out or moved, and must never start with the old data")
+        notes.append(never_start(left))
     return notes
+
+
+def never_start(given_up: Sequence[int]) -> str:
+    """Return the warning about the members that a restore gives up."""
+    return f"{node_list(given_up, 'is', 'are')} left out or moved, and must never start with the old data"
 
 
 def _peer_urls(members: Iterable[Member]) -> list[str]:
