@@ -21,8 +21,10 @@ from typing import Any, Self
 import grpc
 import pytest
 
+from raftctl.client.etcd.messages import Status, members_of, status_of
 from raftctl.client.etcd.protobuf import encode
-from tests.acceptance.cluster import wait_until
+from raftctl.client.listening import accepts_connections
+from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.ports import free_ports, is_free
 
 PROGRAM = shutil.which("etcd", path=os.environ.get("ETCD_BIN")) or shutil.which("etcd")
@@ -41,10 +43,12 @@ _CORRUPT = 2
 
 _SCRIPT = """\
 cd {folder} || exit 1
+runs() {{ [ "/proc/$(cat "$1.pid")/cwd" -ef . ]; }} 2>/dev/null
 case $1 in
-stop) kill -9 "$(cat "$2.pid")" 2>/dev/null; exit 0 ;;
+stop) while runs "$2"; do kill -9 "$(cat "$2.pid")" 2>/dev/null; sleep 0.02; done ;;
 wipe) rm -rf "$2" ;;
 start)
+  ! runs "$2" || exit 0
   read -r client peer < "$2.urls"
   {program} --name "$2" --data-dir {folder}/"$2" --listen-client-urls "$client" --advertise-client-urls "$client" \\
     --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \\
@@ -52,12 +56,17 @@ start)
   echo $! > "$2.pid" ;;
 esac
 """
+"""Each verb is safe to repeat, as a resumed run requires."""
+_STEADY = {"ETCD_UNSAFE_NO_FSYNC": "true", "ETCD_INITIAL_ELECTION_TICK_ADVANCE": "false"}
+"""Prevents the elections that no test asks for: after a stall of the disk, and by a member that has just started.
+No test cuts the power of the real machine, so no write is lost without fsync.
+"""
 
 
 def environment(folder: Path) -> dict[str, str]:
     """etcd reads every ETCD_ variable as an option."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "RAFTCTL_"))}
-    kept |= {"GOMAXPROCS": "1", "GOGC": "400"}  # idle members need less CPU time
+    kept |= _STEADY | {"GOMAXPROCS": "1", "GOGC": "400"}  # idle members need less CPU time
     return kept | {"RAFTCTL_CONFIG": str(folder / "config.toml"), "RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
 
 
@@ -88,7 +97,7 @@ class EtcdCluster:
 
     def __exit__(self, *_error: object) -> None:
         for number in list(self.running):
-            self.kill(number)
+            self._end(number)
         for process in Path("/proc").glob("[0-9]*"):  # started by raftctl's drivers, in the folder of this cluster
             with suppress(OSError):
                 if (process / "cwd").readlink() == self.folder and (process / "exe").samefile(self.program):
@@ -97,6 +106,11 @@ class EtcdCluster:
     def fill(self, count: int, size: int = 10) -> bool:
         """Write values of this size to some keys; return whether all were accepted."""
         return all(self.etcdctl("put", f"key-{number % 3}", "x" * size).returncode == 0 for number in range(count))
+
+    def fill_up(self) -> None:
+        """Write until etcd refuses. It measures its database only now and then, so no number of writes is sure to do."""
+        wait_until(lambda: "space exceeded" in self.etcdctl("put", "large", "x" * 120_000).stderr, "the database is full")
+        self.wait_until_settled()
 
     def etcdctl(self, *words: str, everywhere: bool = False) -> subprocess.CompletedProcess[str]:
         """Run etcdctl on one running member, or on whichever answers."""
@@ -159,14 +173,15 @@ class EtcdCluster:
         """
         ids = self.ids()
         database = self.folder / f"m{number}" / "member" / "snap" / "db"
+        self.wait_until_settled(len(ids))
+        assert self.ask(number, "Maintenance/Hash", wait_s=DEADLINE_S)  # it writes what the member has applied to the file
         self.restart(number, lambda: database.write_bytes(database.read_bytes().replace(old, new)))
         self.wait_for_health()
         self.raise_alarm("0" if blamed is None else ids[blamed], at=number)
 
     def raise_alarm(self, member_id: str, at: int = 1) -> None:
-        with grpc.insecure_channel(self.clients[at].partition("://")[2]) as channel:
-            call = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
-            call(encode({1: 1, 2: int(member_id, 16), 3: _CORRUPT}), timeout=30)
+        assert self.ask(at, "Maintenance/Alarm", {1: 1, 2: int(member_id, 16), 3: _CORRUPT}, wait_s=DEADLINE_S)
+        self.wait_until_settled()
 
     def restart(self, number: int, meanwhile: Callable[[], object] = bool) -> None:
         """Kill a member that has a driver, and start it again with its data.
@@ -182,6 +197,11 @@ class EtcdCluster:
         subprocess.run(["sh", script, "start", name, self.initial], env=environment(self.folder), check=True, timeout=60)
 
     def kill(self, number: int) -> None:
+        """End a member, and return when the others have noticed."""
+        self._end(number)
+        self.wait_until_settled()
+
+    def _end(self, number: int) -> None:
         process = self.running.pop(number)
         process.kill()
         process.wait()
@@ -238,11 +258,52 @@ class EtcdCluster:
         """The last member can be added later; its endpoint is silent."""
         self.start(*list(self.clients)[:-1], initial=self.initial.rpartition(",")[0])
         self.add_context()
-        self.wait_for_leader()
+        self.wait_until_settled(len(self.running))
         wait_until(lambda: self.data("status")["failure_tolerance"] == 1, "all members answer")
 
-    def wait_for_leader(self) -> None:
-        wait_until(lambda: self.raftctl("heartbeat").returncode == 0, "etcd has a leader")
+    def listens(self, number: int) -> bool:
+        return accepts_connections(self.peers[number], 5)
+
+    def ask(self, number: int, method: str, request: dict | None = None, wait_s: float = 4) -> bytes | None:
+        """Return the reply of a member; None if there is none."""
+        target = self.clients[number].partition("://")[2]
+        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+        if self.tls:
+            files = (self.tls[name].read_bytes() for name in ("cacert", "key", "cert"))
+            channel = grpc.secure_channel(target, grpc.ssl_channel_credentials(*files), options)
+        else:
+            channel = grpc.insecure_channel(target, options)
+        with channel, suppress(grpc.RpcError):
+            return channel.unary_unary(f"/etcdserverpb.{method}")(encode(request or {}), timeout=wait_s)
+        return None
+
+    def answers(self, wait_s: float = 1) -> dict[int, Status]:
+        """Return the status of each member that answers."""
+        replies = {one: self.ask(one, "Maintenance/Status", wait_s=wait_s) for one in filter(self.listens, self.clients)}
+        return {number: status_of(reply) for number, reply in replies.items() if reply is not None}
+
+    def wait_until_settled(self, count: int = 0) -> None:
+        """Wait until at least `count` members answer, and every voter that answers is up to date.
+
+        With a quorum, a voter follows a leader that answers, and has applied what that leader has committed. Without
+        a quorum, it names no leader. For an election timeout after a failure, neither is true.
+        """
+
+        def is_settled() -> bool:
+            answers = self.answers(wait_s=4)
+            by_id = {status.header.member: status for status in answers.values()}
+
+            def is_up_to_date(number: int, status: Status) -> bool:
+                members = members_of(self.ask(number, "Cluster/MemberList") or b"")
+                voters = {member.id for member in members if not member.is_learner}
+                if 2 * len(voters & by_id.keys()) <= len(voters):
+                    return bool(voters) and not status.leader
+                leader = by_id.get(status.leader)
+                return leader is not None and leader.leader == status.leader and status.applied >= leader.committed
+
+            return len(answers) >= count and all(one.is_learner or is_up_to_date(at, one) for at, one in answers.items())
+
+        wait_until(is_settled, "the members have settled")
 
     def wait_for_health(self) -> None:
         wait_until(lambda: self.raftctl("health", "--wait").returncode == 0, "etcd is healthy")

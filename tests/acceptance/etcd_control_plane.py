@@ -15,7 +15,6 @@ from typing import Self
 
 import yaml
 
-from raftctl.client.listening import accepts_connections
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment
 from tests.acceptance.etcd_managers import Kubelet
@@ -84,10 +83,18 @@ class ControlPlane(EtcdCluster):
     def pid(self, number: int) -> int:
         return int((self.folder / f"cp{number}/etcd.pid").read_text("utf-8"))
 
-    def listens(self, number: int) -> bool:
-        return accepts_connections(self.peers[number], 5)
+    def run_kubelets(self) -> None:
+        """Return when the processes are those that the manifests ask for."""
+        for kubelet in self._kubelets:
+            kubelet.look()
 
-    def power_off(self, number: int) -> None:
+    def power_off(self, *numbers: int) -> None:
+        """End members, and return when the others have noticed."""
+        for number in numbers:
+            self.cut_power(number)
+        self.wait_until_settled()
+
+    def cut_power(self, number: int) -> None:
         """End the process. The stand-in for the kubelet starts it again only when its manifest changes."""
         os.kill(self.pid(number), signal.SIGKILL)
         wait_until(lambda: not self.listens(number), f"cp{number} has ended")
@@ -115,7 +122,7 @@ class ControlPlane(EtcdCluster):
             confirms: if false, the line gets no options that confirm it.
         """
         words = [sys.executable, "-m", *shlex.split(line), *(YES if confirms else ())]
-        printed = ""
+        printed, until = "", until if types else "to continue after Ctrl-C"
         with subprocess.Popen(
             words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         ) as run:
@@ -124,8 +131,8 @@ class ControlPlane(EtcdCluster):
                     printed += text
                     if text.startswith("  $ ") and types:
                         subprocess.run(text[4:], shell=True, env=self._environment, check=True, timeout=60)
-                    elif (not types and text.startswith("waiting")) or (until and text.startswith(until)):
-                        types = False
+                    elif until and text.startswith(until):
+                        types, until = False, None
                         run.send_signal(signal.SIGINT)
                 run.wait()
             finally:

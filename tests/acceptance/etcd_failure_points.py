@@ -29,14 +29,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-import grpc
-
-from raftctl.client.etcd.messages import Status, header_of, members_of, status_of
-from raftctl.client.etcd.protobuf import blobs, decode, encode, texts
+from raftctl.client.etcd.messages import Status, header_of, members_of
+from raftctl.client.etcd.protobuf import blobs, decode, texts
 from raftctl.runbook.etcd.static_pod import KUBEADM_SCRIPT
 from raftctl.runbook.journal import RunFile, read_run
 from tests.acceptance import etcd_faults, forked
-from tests.acceptance.cluster import wait_until
+from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
 
@@ -64,6 +62,8 @@ MEANWHILE = ("nothing", "started-by-hand", "voter-dies", "members-return", "memb
 """In `members-visit` the members return, a command sees them, and they go off again."""
 THEN = ("again", "resume", "abort", "fix")
 _COMMANDS_MAX = 8
+_SHORT_LIMITS = ("--timeout", "15s", "--request-timeout", "1500ms")
+"""Many cases of the campaign last until a time limit is over."""
 _PORTS, _QUEUE = threading.Lock(), threading.Lock()
 _FOLDERS: set[Path] = set()
 _MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -108,19 +108,21 @@ class Case(NamedTuple):
 
 
 class Lab(ControlPlane):
-    """One case. `log` has what was typed and printed, `codes` the exit code of each command."""
+    """One case. `log` has what was typed and printed, `codes` the exit code of each command.
 
-    def __init__(self, folder: Path, case: Case) -> None:
+    `limits`: the options of each command that is typed. Without `_SHORT_LIMITS`, a slow machine fails no command.
+    """
+
+    def __init__(self, folder: Path, case: Case, limits: tuple[str, ...] = ()) -> None:
         with _PORTS:
             super().__init__(folder, ("--log-level=error", "--heartbeat-interval=200"), count=4)
         self.case, self.log, self.codes = case, "", []
+        self._limits = limits
         self.line = RUNS[case.run].format(peer=self.peers[4], folder=folder)
         self.written: dict[str, int] = {}
         """The acknowledged keys, each with the id of the cluster that has acknowledged it."""
         self.may_lose: set[str] = set()
         """The keys that a confirmed plan gives up, if a restore then replaces their cluster."""
-        files = (self.tls[name].read_bytes() for name in ("cacert", "key", "cert"))
-        self._credentials = grpc.ssl_channel_credentials(*files)
         for name, text in {"sh": _SH, "etcdutl": _ETCDUTL.format(Path(self.program).with_name("etcdutl"))}.items():
             (folder / "bin" / name).write_text(text, "utf-8")
             (folder / "bin" / name).chmod(0o755)
@@ -148,7 +150,7 @@ class Lab(ControlPlane):
             config.write_text(text, "utf-8")
         self.pids = {number: self.pid(number) for number in self.before}
         if self.case.run == "survivor":
-            self.power_off(2), self.power_off(3)
+            self.power_off(2, 3)
         self.ran = [number for number in self.before if self.case.run != "survivor" or number == 1]
 
     def _let_cp1_lead(self) -> bool:
@@ -174,14 +176,12 @@ class Lab(ControlPlane):
             (self.folder / f"cp{number}/off").unlink(missing_ok=True)
             if self.manifest(number).exists() and not self.listens(number):
                 os.utime(self.manifest(number))
+        self.run_kubelets()
 
-    def ask(self, number: int, method: str, request: dict | None = None, wait_s: float = 4) -> bytes | None:
-        """Return the reply of a member; None if there is none."""
-        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
-        with grpc.secure_channel(self.clients[number].partition("://")[2], self._credentials, options) as channel:
-            with suppress(grpc.RpcError):
-                return channel.unary_unary(f"/etcdserverpb.{method}")(encode(request or {}), timeout=wait_s)
-            return None
+    def await_quorum(self) -> None:
+        """Of three members that run, two have the data of one cluster. Fewer members may never elect a leader."""
+        running = [number for number in filter(self.is_on, self.clients) if self.manifest(number).exists()]
+        self.settle(2, within_s=5 if self._limits or len(running) < 3 else DEADLINE_S)
 
     def put(self, key: str) -> bool:
         for number in [*self.answers()] * 2:
@@ -190,12 +190,7 @@ class Lab(ControlPlane):
                 return True
         return False
 
-    def answers(self) -> dict[int, Status]:
-        """Return the status of each member that answers."""
-        replies = {number: self.ask(number, "Maintenance/Status", wait_s=1) for number in filter(self.listens, self.clients)}
-        return {number: status_of(reply) for number, reply in replies.items() if reply is not None}
-
-    def settle(self, count: int, within_s: float = 60) -> dict[int, Status]:
+    def settle(self, count: int, within_s: float = DEADLINE_S) -> dict[int, Status]:
         """Wait until `count` members follow a leader, and return the answers."""
         end = time.monotonic() + within_s
         while True:
@@ -216,8 +211,7 @@ class Lab(ControlPlane):
     def type(self, line: str, before=None, **variables: str) -> tuple[int, str]:
         """Run raftctl, and do what it asks. After a typed command has failed, press Ctrl-C."""
         printed, types, env = "", True, self._environment | variables
-        limits = ("--timeout", "15s", "--request-timeout", "1500ms") if self.case.place else ()
-        with forked.Forked([*line.split(), *YES, *limits], env, before) as run:
+        with forked.Forked([*line.split(), *YES, *self._limits], env, before) as run:
             (self.folder / "raftctl.pid").write_text(str(run.pid), "utf-8")
             for text in run.lines:
                 printed += text
@@ -228,8 +222,9 @@ class Lab(ControlPlane):
                     printed += f"    (exit {done.returncode}) {done.stderr}\n"
                     if not (types := done.returncode == 0):
                         run.send_signal(signal.SIGINT)
-                if "please start cp4" in printed and (initial := re.search(r"--initial-cluster\s+(\S+)\s", text)):
-                    self._start_new(initial[1])
+                new = re.search(r"please start cp(\d)", printed)
+                if new and (initial := re.search(r"--initial-cluster\s+(\S+)\s", text)):
+                    self._start_new(int(new[1]), initial[1])
             code = run.wait()
         self.log += f"$ raftctl {line}\n{printed}[exit {code}]\n"
         self.codes.append(code)
@@ -237,11 +232,14 @@ class Lab(ControlPlane):
         self.check_members()
         return code, printed
 
-    def _start_new(self, initial: str) -> None:
-        """Start cp4 with an empty directory, unless it runs."""
-        if not self.listens(4):
-            shutil.rmtree(self.folder / "cp4/data", ignore_errors=True)
-            self.write_manifest(4, initial, "--initial-cluster-state=existing")
+    def _start_new(self, number: int, initial: str) -> None:
+        """Start a member with an empty directory, unless it runs as a new member already."""
+        manifest, joins = self.manifest(number), "--initial-cluster-state=existing"
+        if not (self.listens(number) and manifest.exists() and joins in manifest.read_text("utf-8")):
+            manifest.unlink(missing_ok=True), self.aside(number).unlink(missing_ok=True)
+            self.run_kubelets()
+            shutil.rmtree(self.folder / f"cp{number}/data", ignore_errors=True)
+            self.write_manifest(number, initial, joins)
 
     def first_run(self) -> RunFile | None:
         return next(map(read_run, sorted(self.folder.glob("state/runs/*.jsonl"))), None)
@@ -322,19 +320,18 @@ class Lab(ControlPlane):
         elif event == "voter-dies":
             spared = int(self.case.run[-1]) if self.case.run.startswith("rejoin") else 3
             for number in [number for number in (2, 1, 3) if number != spared and self.listens(number)][:1]:
-                self.power_off(number)
+                self.cut_power(number)
         elif event in {"members-return", "members-visit"}:
             self.power_on()
         elif event == "colleague" and self.codes[0] != 0:
             self.type(f"{self.line} --override no-lock", RAFTCTL_STATE=f"{self.folder}/colleague")
             self.raftctl("context", "use", "cp")  # a restore by the colleague has changed the id
         if event in {"started-by-hand", "members-return", "members-visit"}:
-            self.settle(2, within_s=5)
+            self.await_quorum()
         self.log += f"-- {event}; a key is written: {self.put('key-meanwhile')}\n"
         if event == "members-visit":
-            self.raftctl("status")
-            for number in filter(self.listens, off):
-                self.power_off(number)
+            self.raftctl("status", "--request-timeout", "5s")
+            self.power_off(*(number for number in off if (self.folder / f"cp{number}/etcd.pid").exists()))
             for number in unreachable:
                 (self.folder / f"cp{number}/off").touch()
 
@@ -343,7 +340,7 @@ class Lab(ControlPlane):
         refused: set[str] = set()
         for _ in range(_COMMANDS_MAX):
             self.power_on()
-            self.settle(2, within_s=5)
+            self.await_quorum()
             advice = printed if "to keep the" in printed else self.raftctl("doctor").stdout
             self.log += "" if advice is printed else f"$ raftctl doctor\n{advice}"
             offered = re.findall(
@@ -352,7 +349,7 @@ class Lab(ControlPlane):
             offered = [line for line in offered if line not in refused] or offered
             stopped = [number for number in self.clients if self.aside(number).exists()]
             if offered:
-                code, printed = self.type(offered[0])
+                code, printed = self.type(re.sub(r"NAME(?==http://127.0.0.(\d))", r"cp\1", offered[0]))
                 refused |= {offered[0]} if code == 5 else set()
             elif self.raftctl("health", "--wait", "--timeout", "6s").returncode == 0:
                 break
@@ -368,13 +365,13 @@ class Lab(ControlPlane):
         assert len(answers) == 3
         for number, status in answers.items():
             kept = {key for key, by in self.written.items() if by == status.header.cluster or key not in self.may_lose}
-            assert self.ask(number, "KV/Range", {1: "key-"}) is not None, f"cp{number} has not caught up"
+            wait_until(functools.partial(self.ask, number, "KV/Range", {1: "key-"}), f"cp{number} has caught up")
             assert kept <= self.keys_of(number), f"cp{number} has lost {kept - self.keys_of(number)}"
 
 
-def play(folder: Path, case: Case) -> Lab:
+def play(folder: Path, case: Case, limits: tuple[str, ...] = ()) -> Lab:
     """Run a case; the log is in the note of a failure."""
-    with Lab(folder, case) as lab:
+    with Lab(folder, case, limits) as lab:
         try:
             lab.prepare()
             lab.play()
@@ -421,7 +418,7 @@ def _in_a_folder(work, *arguments):
 
 def _passes(case: Case) -> bool:
     try:
-        verdict = f"ok {case}: exit codes {_in_a_folder(play, case).codes}\n"
+        verdict = f"ok {case}: exit codes {_in_a_folder(play, case, _SHORT_LIMITS).codes}\n"
     except Exception:
         verdict = f"FAILED {case}\n{traceback.format_exc()}\n"
     sys.stdout.write(verdict)

@@ -150,6 +150,7 @@ class Kubelet:
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._changed_at: dict[str, int] = {}
         self._ended = threading.Event()
+        self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._run)
 
     def start(self) -> None:
@@ -160,10 +161,15 @@ class Kubelet:
         if self._thread.ident is not None:
             self._thread.join()
             shutil.rmtree(self._manifests)
-            self._look()
+            self.look()
 
     def _run(self) -> None:
         while not self._ended.wait(0.25):
+            self.look()
+
+    def look(self) -> None:
+        """Start and end processes as the manifests ask."""
+        with self._lock:
             self._look()
 
     def _look(self) -> None:

@@ -11,7 +11,11 @@ import grpc
 
 from tests.ports import free_ports
 
-_ANY_SIZE = (("grpc.max_receive_message_length", -1),)
+_OPTIONS = (
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 100),  # else raftctl goes around the proxy of a member that has just returned
+)
 
 
 class EtcdProxy(grpc.GenericRpcHandler):
@@ -21,7 +25,7 @@ class EtcdProxy(grpc.GenericRpcHandler):
 
     def __init__(self, member: str) -> None:
         self.loses: Counter[str] = Counter()
-        self._member = grpc.insecure_channel(member.partition("://")[2], options=_ANY_SIZE)
+        self._member = grpc.insecure_channel(member.partition("://")[2], options=_OPTIONS)
         self._server = grpc.server(ThreadPoolExecutor(8), handlers=(self,))
         self.url = f"http://127.0.0.1:{self._server.add_insecure_port(f'127.0.0.1:{free_ports(1)[0]}')}"
 

@@ -25,10 +25,17 @@ pytestmark = needs_etcd
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
+def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
         cluster.form()
         yield cluster
+
+
+@pytest.fixture
+def cluster(formed: EtcdCluster) -> EtcdCluster:
+    """The cluster of this module, once it has settled after the previous test."""
+    formed.wait_until_settled(3)
+    return formed
 
 
 def leader_of(cluster: EtcdCluster) -> int:
@@ -291,6 +298,7 @@ def test_doctor_frees_a_full_database_that_needs_no_compaction(tmp_path: Path):
         cluster.kill(1)
         cluster.options = ("--quota-backend-bytes", str(2 << 20))
         cluster.start()
+        cluster.wait_until_settled(1)
         wait_until(lambda: "space exceeded" in cluster.etcdctl("put", "key", "x").stderr, "the database is full")
         assert "raftctl alarm clear" in cluster.done("doctor", "--fix", "--yes")
         assert cluster.fill(1)

@@ -54,7 +54,7 @@ def test_kubernetes_agrees_with_the_store_after_a_rebuild_a_full_database_and_re
         wait_until(lambda: '"name":"b"' in watch.read_text("utf-8"), "the watch goes on")
         assert '"ERROR"' not in watch.read_text("utf-8")
 
-        wait_until(lambda: "space exceeded" in plane.etcdctl("put", "large", "x" * 120_000).stderr, "the database is full")
+        plane.fill_up()
         for line in plane.advice("compact", "defragment", "alarm clear"):
             plane.follow(line)
         create("c")

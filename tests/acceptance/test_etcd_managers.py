@@ -25,6 +25,7 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
         cluster.wait_for_health()
         cluster.call("stop", "m2")
         cluster.call("stop", "m2")
+        cluster.wait_until_settled(2)
         assert cluster.raftctl("health").returncode == 10
         cluster.call("start", "m2")
         cluster.wait_for_health()

@@ -25,14 +25,14 @@ def type_all(plane: ControlPlane, section: Comparison, text: str, old: str = "",
 def test_the_daily_work(tmp_path: Path):
     page = sections(DAILY)
     with ControlPlane(tmp_path, (f"--quota-backend-bytes={2 << 20}",)) as plane:
-        wait_until(lambda: plane.etcdctl("put", "/registry/pods/a", "x").returncode == 0, "etcd accepts writes")
-        wait_until(lambda: plane.etcdctl("endpoint", "health", everywhere=True).returncode == 0, "all members answer")
+        plane.wait_until_settled(3)
+        assert plane.etcdctl("put", "/registry/pods/a", "x").returncode == 0
         with comparing(DAILY, "On a Kubernetes control-plane node") as section:
             manifest = f"--from-kubeadm {plane.manifest(1)}"
             type_all(plane, section, page["On a Kubernetes control-plane node"], "--from-kubeadm", manifest)
         with comparing(DAILY, "What doctor shows") as section:
             section.compare("raftctl doctor", plane.raftctl("doctor").stdout)  # a slow disk changes its exit code
-        wait_until(lambda: "space exceeded" in plane.etcdctl("put", "large", "x" * 120_000).stderr, "the database is full")
+        plane.fill_up()
         with comparing(DAILY, "A full database") as section:
             type_all(plane, section, page["A full database"], "120000", plane.advice("compact")[0].split()[-1])
         with comparing(DAILY, "Restart all members") as section:
@@ -49,7 +49,7 @@ def test_a_rebuild_a_restore_and_a_lost_quorum(tmp_path: Path):
         plane.done("snapshot", "save", f"{tmp_path}/cp.db")
         with comparing(RECOVERY, "Restore a snapshot") as section:
             type_all(plane, section, page["Restore a snapshot"], "/backups", str(tmp_path))
-        plane.power_off(2), plane.power_off(3)
+        plane.power_off(2, 3)
         with comparing(RECOVERY, "The quorum is lost") as section:
             type_all(plane, section, page["The quorum is lost"])
 

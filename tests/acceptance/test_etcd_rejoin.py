@@ -14,7 +14,7 @@ from typing import Self
 import httpx
 import pytest
 
-from tests.acceptance.cluster import wait_until
+from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcd, needs_etcdctl
 
 pytestmark = [needs_etcd, needs_etcdctl]
@@ -23,11 +23,18 @@ BEGUN = '"event":"step_begun".*"step":"{}"'
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
+def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
         cluster.form()
         cluster.add_driver()
         yield cluster
+
+
+@pytest.fixture
+def cluster(formed: EtcdCluster) -> EtcdCluster:
+    """The cluster of this module, once it has settled after the previous test."""
+    formed.wait_until_settled(3)
+    return formed
 
 
 class Writer:
@@ -67,7 +74,6 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
         writer.more()
         cluster.kill(leader)
         shutil.rmtree(cluster.folder / f"m{leader}")
-        cluster.wait_for_leader()
         receipt = cluster.data("rejoin-node", str(leader), *YES)
         writer.more()
     assert (receipt["old_id"], receipt["name"]) == (before[leader], f"m{leader}")
@@ -81,7 +87,6 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
 @pytest.mark.parametrize("step", ["remove", "start"])  # test_lost_runners.py goes on after each one
 def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     node = STEPS.index(step) % 3 + 1
-    cluster.wait_for_health()
     journal = cluster.killed(BEGUN.format(step), "rejoin-node", str(node))
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("verify", "digest")["equal"] is True
@@ -90,7 +95,6 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
 
 @pytest.mark.exhaustive
 def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):
-    cluster.wait_for_health()
     journal = cluster.killed(BEGUN.format("wipe"), "rejoin-node", "2")
     away = journal.rename(cluster.folder / journal.name)
     cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
@@ -104,7 +108,6 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
 
 @pytest.mark.exhaustive
 def test_a_run_goes_on_after_the_leader_has_restarted(cluster: EtcdCluster):
-    cluster.wait_for_health()
     leader = cluster.data("status")["leader"]
     process, _journal = cluster.begun(BEGUN.format("wipe"), "rejoin-node", str(leader % 3 + 1))
     cluster.restart(leader)
@@ -114,7 +117,6 @@ def test_a_run_goes_on_after_the_leader_has_restarted(cluster: EtcdCluster):
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("blamed", [None, 1])
 def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdCluster, blamed: int | None):
-    cluster.wait_for_health()
     assert cluster.etcdctl("put", "damaged", "0123456789", everywhere=True).returncode == 0
     cluster.damage(2, b"0123456789", b"012345678x", blamed=blamed)
     assert cluster.raftctl("verify", "digest").returncode == 14
@@ -136,6 +138,26 @@ def test_with_an_even_number_of_voters_it_returns_as_a_learner_first(tmp_path: P
         assert cluster.data("status")["voters"] == 4
 
 
+def replace(cluster: EtcdCluster, line: str, new: int) -> set[int]:
+    """Kill a replacement when it asks for the new member, start that one, and resume. Return the members."""
+    process, journal = cluster.begun("run_begun", *line.split())
+
+    def asked() -> str | None:
+        """Return the member list, once a person is asked to start the new one."""
+        assert process.poll() is None, (cluster.folder / "output").read_text("utf-8")
+        printed = (cluster.folder / "output").read_text("utf-8").split()
+        return printed[printed.index("--initial-cluster") + 1] if "--initial-cluster-state" in printed else None
+
+    initial = wait_until(asked, f"a request to start m{new}")
+    process.kill()
+    process.wait()
+    cluster.start(new, initial=initial, state="existing")
+    cluster.done("runs", "resume", journal.stem)
+    status = cluster.data("status")
+    assert (status["voters"], status["failure_tolerance"]) == (3, 1)
+    return {node["node_id"] for node in status["nodes"]} - {None}
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dead: bool):
@@ -143,23 +165,21 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
         cluster.form_without_the_last()
         if is_dead:
             cluster.kill(3)
-            cluster.wait_for_leader()
-        process, journal = cluster.begun("run_begun", "replace-node", "3", "--with", f"m4={cluster.peers[4]}")
+        assert replace(cluster, f"replace-node 3 --with m4={cluster.peers[4]}", 4) == {1, 2, 4}
 
-        def asked() -> str | None:
-            """Return the member list, once a person is asked to start the new one."""
-            assert process.poll() is None, (tmp_path / "output").read_text("utf-8")
-            printed = (tmp_path / "output").read_text("utf-8").split()
-            return printed[printed.index("--initial-cluster") + 1] if "--initial-cluster-state" in printed else None
 
-        initial = wait_until(asked, "a request to start m4")
-        process.kill()
-        process.wait()
-        cluster.start(4, initial=initial, state="existing")
-        cluster.done("runs", "resume", journal.stem)
-        status = cluster.data("status")
-        assert (status["voters"], status["failure_tolerance"]) == (3, 1)
-        assert 3 not in {node["node_id"] for node in status["nodes"]}
+@pytest.mark.exhaustive
+def test_a_voter_that_has_never_started_is_replaced_at_its_own_address_as_doctor_advises(tmp_path: Path):
+    """A restore leaves such a voter if it ends before the voter has got its new data."""
+    with EtcdCluster(tmp_path, options=("--strict-reconfig-check=false",)) as cluster:
+        cluster.start(1, 2, initial=cluster.initial.rpartition(",")[0])
+        cluster.wait_until_settled(2)
+        assert cluster.ask(1, "Cluster/MemberAdd", {1: cluster.peers[3]}, wait_s=DEADLINE_S)
+        cluster.wait_until_settled(2)
+        cluster.add_context()
+        line = f"replace-node 3 --with NAME={cluster.peers[3]}"
+        assert line in cluster.raftctl("doctor").stdout
+        assert replace(cluster, line.replace("NAME", "m3"), 3) == {1, 2, 3}
 
 
 def _members_known_to(peer: str) -> int:
@@ -183,7 +203,7 @@ def test_the_loss_that_the_rules_prevent(tmp_path: Path):
         wait_until(lambda: "not_decided" not in httpx.get(f"{cluster.clients[2]}/version").text, "a cluster version")
         assert cluster.fill(5)  # so that node 2 knows it after a restart
         cluster.kill(2)
-        assert wait_until(lambda: cluster.etcdctl("put", "acknowledged", "yes").returncode == 0, "a write")
+        assert cluster.etcdctl("put", "acknowledged", "yes").returncode == 0
         cluster.kill(3)
         shutil.rmtree(tmp_path / "m3")
         refused = cluster.raftctl("rejoin-node", "3", *YES)

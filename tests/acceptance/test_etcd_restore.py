@@ -95,6 +95,7 @@ def test_a_survivor_goes_on_alone_and_a_replaced_run_changes_nothing(tmp_path: P
         assert keys(cluster) == ["key-1"]
         assert cluster.data("context", "show")["endpoints"] == [cluster.clients[1]]
         assert cluster.raftctl("health").returncode == 0
+        assert "nodes 2 and 3 are left out or moved, and must never start" in cluster.done("runs", "resume", first["run"])
 
         waiting = cluster.raftctl(
             *RESTORE, first["backup"], "--driver", "manual", "--timeout", "5s", "--override", "same-cluster", *YES
@@ -129,7 +130,7 @@ def test_a_failed_load_puts_the_old_data_back(tmp_path: Path):
 def test_a_snapshot_brings_its_old_password_along_and_the_plan_notes_a_full_database(tmp_path: Path):
     with EtcdCluster(tmp_path, 1, ("--bcrypt-cost", "4", f"--quota-backend-bytes={1 << 20}"), program=CURRENT) as cluster:
         cluster.form()
-        assert not cluster.fill(20, 120_000)
+        cluster.fill_up()
         for words in (["user", "add", "root:old"], ["user", "grant-role", "root", "root"], ["auth", "enable"]):
             assert cluster.etcdctl(*words).returncode == 0
         cluster.done("--user", "root", "snapshot", "save", f"{tmp_path}/cp.db", RAFTCTL_PASSWORD="old")
@@ -142,7 +143,11 @@ def test_a_snapshot_brings_its_old_password_along_and_the_plan_notes_a_full_data
         assert (stopped.returncode, "the users and passwords of the snapshot apply now" in stopped.stderr) == (9, True)
         assert "the quota is 1.0 MiB" in stopped.stderr
         run = re.search(r"runs resume (\S+)", stopped.stderr)[1]
-        cluster.done("--user", "root", "runs", "resume", run, RAFTCTL_PASSWORD="old")
+        too_late = cluster.raftctl("--user", "root", "runs", "abort", run, RAFTCTL_PASSWORD="old")
+        assert (too_late.returncode, "error: the run cannot be rolled back, because" in too_late.stderr) == (9, True)
+        assert ("roll back: " in too_late.stderr, "the cause" in too_late.stderr) == (False, False)
+        resumed = cluster.raftctl("--user", "root", "runs", "resume", run, RAFTCTL_PASSWORD="old")
+        assert (resumed.returncode, "a rollback is no longer possible" in resumed.stderr) == (0, True)
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,17 @@ pytestmark = [needs_etcd, needs_etcdctl]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
+def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
         cluster.form()
         yield cluster
+
+
+@pytest.fixture
+def cluster(formed: EtcdCluster) -> EtcdCluster:
+    """The cluster of this module, once it has settled after the previous test."""
+    formed.wait_until_settled(3)
+    return formed
 
 
 def pids(cluster: EtcdCluster) -> dict[int, int]:
@@ -58,6 +65,7 @@ def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: Etcd
         text = before.replace('driver = "manual"\nmember = "m1"', f'driver = "{driver}"\nstart = "{start}"\nmember = "m1"')
         assert text != before
         config.write_text(text, "utf-8")
+        cluster.wait_until_settled(3)  # a rollback waits only until the member listens
         return cluster.raftctl("rolling-restart", "--only", "m1", "--driver", "local", "--yes").returncode
 
     def words() -> str:
