@@ -76,7 +76,7 @@ def to_add(status: NodeStatus) -> Command:
 
 
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
-    """Return how to add an empty node: as a further member, or in the place of a voter that does not answer."""
+    """Return how to add an empty node: as a further member, or in the place of an unreachable voter."""
     silent = [node for node in observed.membership.voters if observed.status(node) is None]
     if not silent:
         return Advice(to_add(status))
@@ -98,7 +98,7 @@ def to_move(observed: Observation, status: NodeStatus) -> Advice:
 
 
 def to_tell(node: int, moved: NodeStatus) -> Advice:
-    """Return how a node learns of a move that it has missed."""
+    """Return how to tell a node about a change of addresses that the node has missed."""
     return Advice(
         f"stop node {node}, then run on its machine",
         EngineCommand("set-address", _member(moved), config="node.toml"),
@@ -131,7 +131,7 @@ def to_readmit(membership: Membership, node: int) -> Command:
 
 
 def _or_readmit(observed: Observation, node: int, back: str, emptied: str) -> Advice:
-    """Return `back`, and then how the node rejoins empty, or why it cannot."""
+    """Return the advice `back`, followed by how the node can rejoin empty, or by why it cannot."""
     if not has_quorum_without(observed, node):
         return Advice(back, _NO_QUORUM)
     return Advice(back, emptied, "then", to_readmit(observed.membership, node))
@@ -164,7 +164,7 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
 
 
 def for_silent_node(observed: Observation, node: int) -> Advice:
-    """Return advice for a node that does not answer. Perhaps it is only stopped, or only its endpoint is blocked."""
+    """Return advice for a node that does not answer. The node may merely be stopped, or only its endpoint may be blocked."""
     if observed.answers_only_leader(node):
         return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}")
     start = "start or restart its process with its old data directory"
@@ -206,7 +206,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     that writes still work.
 
     Args:
-        without: this voter is not expected back.
+        without: A voter that is not expected to come back.
     """
     down = [
         node
@@ -225,7 +225,8 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
     answering = [status for status in observed.statuses if status.node_id in ill]
-    parts = [_to_count_again(observed, status) for status in answering if status.stopped]  # the quickest way
+    # Starting a stopped engine is the quickest way.
+    parts = [_to_count_again(observed, status) for status in answering if status.stopped]
     if silent:
         parts.append(f"start {node_list(silent)} with {had}")
     parts += [_to_count_again(observed, status) for status in answering if not status.stopped]

@@ -194,7 +194,7 @@ def _living_cluster(session: Session, observed: Observation) -> Finding | None:
 
 
 def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
-    """Return the settings of the nodes that answer. They are None for a node too old to report them."""
+    """Return the settings of the nodes that answer. The value is None for a node that is too old to report settings."""
     found: dict[int, NodeSettings | None] = {}
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
         if isinstance(one, NodeSettings) or one.status == HTTPStatus.NOT_FOUND:
@@ -225,7 +225,7 @@ def _has_tokens_file(session: Session, nodes: Sequence[int], lines: Sequence[Tok
 def _backup_problem(session: Session, observed: Observation) -> str:
     """Return why the last backup is too old for the context, or of unknown age."""
     if observed.leader is None or not observed.quorum.reached:
-        return ""  # no backup could be saved either
+        return ""  # without a leader and a quorum, no backup could be saved anyway
     try:
         record = backup_save.read_record(session)
     except CtlError:
@@ -314,7 +314,8 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         label = f"{one.severity.value:<4}"
         text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
         lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
-        if one.fix and (following is None or following.advice != one.advice):  # neighbours share it
+        # Consecutive findings with the same fix print the fix once.
+        if one.fix and (following is None or following.advice != one.advice):
             lines.append(Labelled("      fix: ", one.fix))
     count = len(report.found)
     if session.output.wide:

@@ -41,12 +41,12 @@ again from its journal. An *undo* is the rollback of one step. Rules for steps:
    not started. `verify` raises unless the effect is observed.
 3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So `do`
    states its goal (`steps/goal.py`), or does only what is safe to repeat.
-4. `undo` may be called after any part of `do`, and again after a crash in it. If an undo is no
-   longer possible, it raises `point_of_no_return(...)`; then `secure` is called, and the run can
-   only be finished.
-5. `why_no_undo` reports the same in advance, if that can be detected. It is called before anything
-   is undone.
-6. Waits use `run.poll(seconds)`: it renews the lock, and raises if the run has lost it.
+4. `undo` may be called after any part of `do`, and again after a crash during the undo. If an undo is no
+   longer possible, it raises `point_of_no_return(...)`; then `secure` is called, and the run can only be
+   finished.
+5. `why_no_undo` reports in advance that an undo is impossible, if that can be detected. It is called before
+   anything is undone.
+6. Waits use `run.poll(seconds)`: it renews the lock, and raises if the run has lost the lock.
 7. Any time may pass before a step: a prompt, a wait, a resume next week. So a step that stops,
    wipes, overwrites or removes declares `rules`, and an undo that does so declares `undo_rules`.
    The rules are checked immediately before the step, and again by `run.guard()` before each such
@@ -92,9 +92,9 @@ from raftctl.session import Session
 from raftctl.text import listed, node_list
 
 Rules = Callable[["Run", Observation], Sequence[Finding]]
-"""Returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
+"""A function that returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
 AWAITS_OPERATOR: Final = "needs_operator"
-"""The error of a step whose person has not acted yet."""
+"""The error code of a step that is still waiting for a person to act."""
 AS_REQUESTED: Final = "as requested"
 """The cause of a rollback that `runs abort` begins."""
 _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
@@ -110,7 +110,8 @@ _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
 class Plan(action.Plan, frozen=True, kw_only=True):
     """The steps of a run as text, and its rules.
 
-    `notes`: remarks below the steps, such as what Ctrl-C does. `state`: the one that the run begins with.
+    `notes` are remarks below the steps, such as what Ctrl-C does. `state` is the state with which the run
+    begins.
     """
 
     name: str = ""
@@ -133,7 +134,7 @@ def _nothing(_run: Run) -> None:
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """One step; see the rules above.
+    """One step of a runbook. The module's docstring has the rules for steps.
 
     Attributes:
         do: Does the step, and returns a summary for people.
@@ -141,10 +142,10 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
         undo: None if there is nothing to undo.
         undo_rules: What must hold immediately before `undo`.
         try_tools: Raises if the tools of the step do not work. It is called before the first change.
-        nodes: The nodes that it works on, besides the `node` of its runbook.
+        nodes: The nodes that the step works on, besides the `node` of the runbook.
         why_gone: Says if the node that `undo` would work on is gone; see `steps/node_outage.py`.
-        driver: The driver that it uses on its node, if any.
-        stops: Whether it begins by stopping that node.
+        driver: The driver that the step uses on its node, if any.
+        stops: Whether the step begins by stopping that node.
     """
 
     name: str
@@ -174,19 +175,19 @@ class Runbook(abc.ABC):
     params: msgspec.Struct
     state_type: ClassVar[type[State]] = State
     state: State
-    """What the run knows so far. `Run` sets it."""
+    """What the run knows so far. `Run` sets this attribute."""
     node: int | None = None
     """The node that the whole run works on."""
     command: Command | str = "the same command"
-    """What to type to finish the run without its journal; a sentence if no single command does."""
+    """The command that finishes the run without its journal, or a sentence if no single command does that."""
     role: str = "admin"
-    """The least role that its requests need."""
+    """The lowest role that the runbook's requests need."""
     rebuilds: ClassVar[bool] = False
-    """Whether it rebuilds the data of its node. The cluster remembers that for a faulty node."""
+    """Whether the run rebuilds the data of its node. If the node was faulty, the cluster records the rebuild."""
     rolled_back: str = ""
-    """What is true again after a complete rollback. Without it, the message lists the steps."""
+    """A sentence that describes the state after a complete rollback. If it is empty, the message lists the steps."""
     happens_once: ClassVar[bool] = False
-    """Whether the same command has nothing to do after a run that is done, while `still_holds`."""
+    """Whether repeating the command after a finished run does nothing, as long as `still_holds` is true."""
 
     @property
     def title(self) -> str:
@@ -195,25 +196,25 @@ class Runbook(abc.ABC):
 
     @property
     def goal(self) -> str:
-        """A digest of what the run is for: equal if the same command is typed again."""
+        """A digest of what the run is for. The digest is equal if the same command is typed again."""
         wanted = {name: value for name, value in msgspec.structs.asdict(self.params).items() if name not in _MEANS}
         return hashlib.sha256(
             msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
         ).hexdigest()
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (overrides need them)
-        """Return the progress with which to go on from a run whose journal is gone; None: start anew."""
+        """Return the progress with which to continue a run whose journal is gone, or None to start anew."""
         return progress
 
     def still_holds(self, observed: Observation) -> bool:
-        """Return whether the result of a finished run is still so, so that nothing needs to be done."""
+        """Return whether the result of a finished run still holds, so that nothing needs to be done."""
         status = observed.status(self.node) if self.rebuilds and self.node is not None else None
         if status is None or status.is_damaged or (observed.is_etcd and status.alarms):
             return False
         return status.leader is not None and observed.is_up(status.node_id)
 
     def why_needless(self, run: Run, observed: Observation) -> str:  # noqa: ARG002 (overrides need them)
-        """Return what shows that an unfinished run's work was done in another way; empty if nothing does."""
+        """Return the evidence that an unfinished run's work was done in another way, or an empty string if there is none."""
         return ""
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (as above)
@@ -222,18 +223,17 @@ class Runbook(abc.ABC):
 
     @abc.abstractmethod
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        """Check every rule; only reads. `lock_holder`: the run that holds the lock, for the rule
-        `no-lock`.
+        """Check every rule and return the plan, without changing anything.
+
+        `lock_holder` is the run that holds the lock, for the rule `no-lock`.
         """
 
     @abc.abstractmethod
     def steps(self, run: Run) -> Sequence[Step]:
-        """Return the steps, in order; the same names whenever the run is resumed."""
+        """Return the steps in order. The names must be the same whenever the run is resumed."""
 
     def commands(self, cluster: str) -> list[str]:  # noqa: ARG002 (overrides need the name)
-        """Return the commands of this machine that are in the parameters, for an operator to
-        judge.
-        """
+        """Return the commands that the parameters would run on this machine, so that an operator can review them."""
         return []
 
     def has_stopped_writes(self, run: Run) -> bool:  # noqa: ARG002 (overrides need the run)
@@ -258,8 +258,8 @@ class Runbook(abc.ABC):
         """
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
-        """Return what the operator should do when the run needs attention. `way_back`: the run can
-        still be undone.
+        """Return what the operator should do when the run needs attention. `way_back` says whether the run
+        can still be undone.
         """
         when = "" if run.is_abort_refused else "once the cause is fixed"
         return Advice(see("status"), run.how_to_continue(self, way_back=way_back, when=when))
@@ -274,7 +274,7 @@ class Runbook(abc.ABC):
 
 
 class Run:
-    """One run in this process. Without a journal it is only planned: it can list its steps."""
+    """One run in this process. A run without a journal is only planned, and can only list its steps and rules."""
 
     def __init__(
         self,
@@ -296,7 +296,7 @@ class Run:
         self._journal = journal
         self._lock = lock
         self.is_resumed = bool(progress.begun)
-        """Whether an earlier process has begun the run, and this one has not finished a step yet."""
+        """Whether an earlier process has begun the run, and this process has not finished a step yet."""
         self.is_abort_refused = False
         """Whether the run ends only because it was too late for `runs abort`, so that nothing has failed."""
         self._step = ""
@@ -316,15 +316,15 @@ class Run:
         with signals.deferred():  # journal and memory must not differ
             self._journal.write(event, **plain)
             self.progress.take({"event": event, **plain})
-            if "facts" in plain:  # a record with facts has all that were unsaved
+            if "facts" in plain:  # a record with the field `facts` contains all unsaved state
                 self._saved = facts_of(self._runbook.state)
         if event != "step_done":  # the next record follows at once
             self.show_progress()
 
     def show_progress(self) -> None:
-        """Pass the progress to the lock, whose next `keep` writes it to the cluster.
+        """Pass the progress to the lock, whose next `keep` writes the progress to the cluster.
 
-        The write is postponed while the run has stopped writes. Without a quorum it would block until
+        The write is postponed while the run has stopped writes. Without a quorum, the write would block until
         the leader steps down, and the next step needs that leader.
         """
         runbook, progress = self._runbook, self.progress
@@ -343,8 +343,10 @@ class Run:
         self._lock.show(stage, can_wait=runbook.has_stopped_writes(self))
 
     def save(self) -> None:
-        """Record the state in the middle of a step. It is on disk when this returns, and in the
-        cluster if the cluster accepts writes.
+        """Record the state in the middle of a step.
+
+        When the method returns, the state is on disk. The state is in the cluster too, if the cluster accepts
+        writes.
         """
         if facts := self._unsaved():
             self.write("facts", step=self._step, facts=facts)
@@ -362,12 +364,15 @@ class Run:
     # -- waiting -----------------------------------------------------------------------------------
 
     def poll(self, seconds: float, every_s: float = 0.1, *, guarded: bool = False) -> Callable[[], bool]:
-        """Return a function that waits a moment, renews the lock, and returns whether there is time
-        for another try. It raises CtlError: `lock_lost`, or as `guard`.
+        """Return a function that waits a moment, renews the lock, and returns whether there is time for another try.
 
         Args:
             guarded: A person was asked to stop, wipe or overwrite something, and may do so at any
                 moment of the wait. The request is withdrawn if the rules of the step fail.
+
+        Raises:
+            CtlError: The returned function raises `lock_lost` if the run has lost the lock, and the errors of
+                `guard`.
         """
         again, due = poll(seconds, every_s), Deadline(_GUARD_EVERY_S)
 
@@ -389,14 +394,15 @@ class Run:
         """Poll until `holds()`.
 
         Raises:
-            CtlError: `not_observed` with the message `otherwise`, or as `poll`.
+            CtlError: `not_observed`, with the message `otherwise`, if the time runs out. The errors of `poll`
+                are raised too.
         """
         wait_for(holds, self.poll(seconds, guarded=guarded), otherwise)
 
     # -- rules -------------------------------------------------------------------------------------
 
     def judge(self, rules: Rules) -> list[Finding]:
-        """Poll the cluster, and return the result of some rules after `--override`.
+        """Poll the cluster, and return the results of `rules` after `--override` is applied.
 
         A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
@@ -409,27 +415,28 @@ class Run:
         return found
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
-        """Return findings after the `--override` of the run, which may name rules of other steps."""
+        """Return the findings with the run's `--override` applied. The option may name rules of other steps."""
         return with_overrides(findings, [one.rule for one in findings if one.overridable and one.rule in self.overrides])
 
     def guard(self) -> None:
         """Check the rules of the present step or undo. Call it before each dangerous action.
 
         Raises:
-            CtlError: `refused`.
+            CtlError: `refused` if a rule does not hold.
         """
         what, rules = self._guarded
         assert rules is not None, f"{what} stops, wipes, overwrites or removes, so it must declare its rules"
         findings = self.judge(rules)
         if (error := refusal(findings, what)) is not None:
-            reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)  # earlier steps may have changed things
+            # The error must not claim that the cluster is unchanged, as earlier steps may have changed it.
+            reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)
             raise restated(error, error.code, f"a check failed before {what}: {reasons}")
         for one in findings:
             if one.rule == "quorum-stays" and one.verdict is not Verdict.OK and str(one) not in self.output.warnings:
                 self.output.warn(str(one))
 
     def _enter(self, step: Step, *, undo: bool = False) -> None:
-        """Make a step or its undo the present one, and check its rules."""
+        """Make a step or its undo the current action, and check the rules of that action."""
         self._step = step.name
         self._guarded = (
             (f"the rollback of '{step.title}'", step.undo_rules) if undo else (f"the step '{step.title}'", step.rules)
@@ -438,7 +445,7 @@ class Run:
             self.guard()
 
     def for_each(self, nodes: Iterable[int], act: Callable[[int], object]) -> None:
-        """Call `act` for each node, also after it has failed for one.
+        """Call `act` for each node, and continue after `act` has failed for a node.
 
         Raises:
             CtlError: The first failure, with the nodes that are left.
@@ -462,8 +469,8 @@ class Run:
         """Run the remaining steps.
 
         Raises:
-            CtlError: `undone`, `interrupted` (and undone), `needs_attention`, or the first failure
-                itself if no step had started.
+            CtlError: `undone` or `interrupted` after a rollback; `needs_attention` if the operator must act;
+                or the first failure itself if no step had started.
         """
         steps = runbook.steps(self)
         current = steps[0]
@@ -482,9 +489,11 @@ class Run:
         self._enter(step)
         self.write("step_begun", step=step.name)
         self._lock.keep()
-        self.output.note(self.output.tone(title, Tone.STRONG))  # only now, so that `status` is never behind
+        # Printed after the lock is written, so that `status` is never behind the output.
+        self.output.note(self.output.tone(title, Tone.STRONG))
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
-        self.session.changes.has_changed |= step.driver not in {"", "http"}  # no request shows what it does
+        # Other drivers change the node without a request that raftctl could track.
+        self.session.changes.has_changed |= step.driver not in {"", "http"}
         summary = step.do(self)
         step.verify(self)
         self.write("step_done", step=step.name, facts=self._unsaved(), summary=summary)
@@ -503,9 +512,7 @@ class Run:
     # -- rollback ----------------------------------------------------------------------------------
 
     def back(self, runbook: Runbook, what: str, error: CtlError) -> CtlError:
-        """Undo the started steps in reverse order; return how the run ended. Must not be
-        interrupted.
-        """
+        """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted."""
         steps = [step for step in reversed(runbook.steps(self)) if step.name in self.progress.begun]
         to_undo = [step for step in steps if step.undo is not None]
         try:
@@ -518,10 +525,10 @@ class Run:
         if reason is not None:
             return self._past_point_of_no_return(runbook, error, reason)
         if not to_undo and not gone and error.exit_code is ExitCode.ATTENTION:
-            return self.needs_attention(runbook, error)  # its steps stay: the run can be continued or given up
+            return self.needs_attention(runbook, error)  # the finished steps stay, so the run can be continued or given up
         try:
             if to_undo and not self.progress.undoing:
-                self._enter(to_undo[0], undo=True)  # if it is refused, the run can still go either way
+                self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
         except CtlError as trouble:
             return self.needs_attention(
                 runbook, CtlError("needs_attention", f"{what} ({error.message}), and {trouble.message}")
@@ -537,7 +544,7 @@ class Run:
         return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
 
     def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
-        """Undo steps, and return those that failed.
+        """Undo steps, and return the steps whose undo failed.
 
         If an undo fails, the earlier steps on the same nodes depend on that undo, and are skipped. An
         undo that succeeds after such a failure is not recorded as done, because the record would also
@@ -590,9 +597,7 @@ class Run:
         return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
 
     def _past_point_of_no_return(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
-        """The run can no longer be undone: leave the cluster in a safe state, and ask the operator
-        to continue.
-        """
+        """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""
         self.write("no_way_back", why=reason)
         self.is_abort_refused = (error.code, error.message) == ("aborted", AS_REQUESTED)
         message = f"the run cannot be rolled back, because {reason}"
@@ -610,7 +615,9 @@ class Run:
     # -- the end -----------------------------------------------------------------------------------
 
     def how_to_continue(self, runbook: Runbook, *, way_back: bool, when: str = "") -> Advice:
-        """Return the commands that continue the run, and what each would do. `when`: their condition."""
+        """Return the commands that continue the run, and what each command would do. `when` is a condition
+        that precedes them.
+        """
         to = f"{when}, to" if when else "to"
         resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
         if self.progress.undoing:

@@ -31,10 +31,10 @@ def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
 
 
 def may_refuse(runbook: Runbook, run: Run, observed: Observation, step: Step) -> bool:
-    """Return whether the rules of its next step may refuse to resume a run.
+    """Return whether the rules of a run's next step may refuse to resume the run.
 
-    A run that keeps a node stopped is never refused. The cluster may need that node, and only
-    the rollback that follows a failed rule starts it.
+    A run that keeps a node stopped is never refused. The cluster may need that node, and only the rollback
+    that follows a failed rule starts the node.
     """
     nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
     is_stopping = any(one.driver and run.has_begun(one.name) for one in runbook.steps(run))
@@ -44,8 +44,8 @@ def may_refuse(runbook: Runbook, run: Run, observed: Observation, step: Step) ->
 def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     """Return the plan of the remaining steps, with their rules as they stand now.
 
-    Only the rules of the next step refuse the plan, so that the run can be resumed when they hold.
-    The rules of later steps are only warnings, as they may hold when their step begins.
+    Only the rules of the next step refuse the plan, so that the run can be resumed once those rules hold. The
+    rules of later steps are only warnings, as they may hold when their step begins.
     """
     steps, observed = steps_left(runbook, run, undo=undo), run.client.observe()
     findings: dict[str, Finding] = {}
@@ -57,7 +57,7 @@ def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) ->
         except CtlError:
             if decides:
                 raise
-            continue  # they are checked at their step
+            continue  # the rules of a later step are checked when that step begins
         for one in found:
             is_warning = one.verdict.refuses and not decides
             findings.setdefault(one.rule, msgspec.structs.replace(one, verdict=Verdict.WARN) if is_warning else one)
@@ -91,7 +91,9 @@ def announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> 
 def show_plan(
     session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding], more: Mapping[str, object] | None = None
 ) -> None:
-    """Print the plan as the result of a dry run. `more`: further fields, with the `run` that it continues."""
+    """Print the plan as the result of a dry run. `more` has further JSON fields, such as the `run` that the
+    plan continues.
+    """
     name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **(more or {})}
     shown = msgspec.structs.replace(plan, name=name, findings=findings, details=details)
     print_plans(session, [shown], [more["run"]] if more else ())

@@ -1,14 +1,14 @@
 """Starts, resumes and aborts runs: plan, rules, confirmation, lock, steps, receipt.
 
-The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a
-run, the completed steps are read from the journal, and the runbook carries out or rolls back the others.
+The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a run, the
+completed steps are read from the journal, and the runbook carries out or rolls back the remaining steps.
 
 A script may repeat its command whatever happened to the last attempt. So `start` first looks for
 an unfinished run with the same goal:
 
-- Its journal is on this machine, and its process is gone: the run is resumed at once.
-- Another run has finished it (`past_runs.py`): its journal is closed, and nothing is changed.
-- Only the cluster's lock knows of it: see `takeover.py`.
+- If the run's journal is on this machine and its process is gone, the run is resumed at once.
+- If another run has finished the work (`past_runs.py`), the journal is closed and nothing is changed.
+- If only the cluster's lock knows of the run, see `takeover.py`.
 
 Source: docs/runbooks.md.
 """
@@ -70,7 +70,7 @@ def start(session: Session, runbook: Runbook) -> None:
     """Plan, confirm and run; with `--dry-run` only plan.
 
     Raises:
-        CtlError: `refused` before any change, or how the run ended.
+        CtlError: `refused` if a rule fails before any change. Otherwise the error says how the run ended.
     """
     with reporting(session, runbook):
         own = [] if session.explains else _with_goal_of(runbook, unfinished_runs(None, ""))
@@ -84,20 +84,23 @@ def start(session: Session, runbook: Runbook) -> None:
             if own and _can_be_resumed_by(session, runbook, observed, own[0]):
                 _go_on(session, own[0].run_id, undo=False, typed=runbook)
                 return
-        _start(session, runbook, [] if runbook.replaces_cluster else own)  # its own rules judge an unfinished one
+        # A runbook that replaces the cluster judges unfinished runs by its own rules.
+        _start(session, runbook, [] if runbook.replaces_cluster else own)
 
 
 def _with_goal_of(runbook: Runbook, files: Sequence[RunFile]) -> list[RunFile]:
     found = []
     for file in files:
-        with suppress(CtlError):  # a runbook of another version
+        with suppress(CtlError):  # the journal may name a runbook of another version
             if file.next_commands and runbook_of(file.began).goal == runbook.goal:
                 found.append(file)
     return found
 
 
 def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
-    """Return whether a run belongs to this cluster. `by_name`: compare only the name, as the run changes the id."""
+    """Return whether a run belongs to this cluster. `by_name` compares only the name, for a run that changes
+    the cluster id.
+    """
     if by_name and session.settings.context_name == file.began.get("cluster"):
         return True
     return (observed.cluster, observed.cluster_id) == (file.began.get("cluster"), file.began.get("cluster_id", ""))
@@ -106,7 +109,10 @@ def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by
 def _is_done_already(
     session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile], past: Sequence[PastRun]
 ) -> bool:
-    """Close the runs of this machine that others have taken over. Report and return whether the command has nothing to do."""
+    """Return whether the command has nothing left to do, and if so print that result.
+
+    The function also closes the runs of this machine that other runs have taken over.
+    """
     taken = {file.run_id: successor for file in own if (successor := successor_of(file.run_id, past)) is not None}
     done = [(one, one.what_became_of(run_id)) for run_id, one in taken.items() if one.outcome == "done"]
     if runbook.happens_once and len(taken) == len(own):
@@ -128,7 +134,10 @@ def _is_done_already(
 
 
 def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation, file: RunFile) -> bool:
-    """Return whether the typed command can resume a run: it has the run's parameters, and keeps the finished steps."""
+    """Return whether the typed command can resume a run.
+
+    The command must have the run's parameters, and must keep the run's finished steps.
+    """
     progress, means = file.progress, msgspec.to_builtins(runbook.params, str_keys=True) | {"timeout_s": None}
     if not progress.begun or msgspec.json.decode(msgspec.json.encode(means)) != file.began["params"] | {"timeout_s": None}:
         return False
@@ -137,7 +146,7 @@ def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation
 
 
 def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
-    """Begin a new run. `own`: dead runs of this machine with the same goal, which it replaces."""
+    """Begin a new run. `own` has this machine's dead runs with the same goal, which the new run replaces."""
     observed, plan, findings, earlier, took_over = planned = _planned(session, runbook, own)
     if session.explains:
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
@@ -165,7 +174,7 @@ def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
 
 
 def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
-    """Carry out a confirmed plan. `dead`: the runs whose lock it may take at once."""
+    """Carry out a confirmed plan. `dead` has the runs whose lock the new run may take at once."""
     observed, plan, findings, earlier, took_over = planned
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
@@ -203,7 +212,7 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
 
 
 def _take_lock(session: Session, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
-    """Take the lock, also if an election has begun since the plan was made."""
+    """Take the lock, even if an election has begun since the plan was made."""
     settling = Settling(session, observed)
     while True:
         try:
@@ -233,7 +242,7 @@ def _to_finish(stopped: RunSummary | None) -> Advice:
 
 
 def _inherit(run: Run, earlier: Takeover) -> None:
-    """Write the steps of an earlier run into the journal of the run that finishes it."""
+    """Write the steps of an earlier run into the journal of the run that finishes the earlier run."""
     by = f"by run {printable(earlier.lock.holder.run)}"
     for step in earlier.progress.begun:
         run.write("step_begun", step=step, summary=by)
@@ -282,10 +291,10 @@ def _remember(runbook: Runbook, run: Run, outcome: str) -> None:
 
 
 def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
-    """Make the plan. Repeat it while only transient rules fail, or rules that the runbook awaits.
+    """Make the plan. Plan again while the only failing rules are transient, or are rules that the runbook awaits.
 
-    Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
-    for one that is gone.
+    Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken for a
+    dead node.
     """
     settling, starting = None, session.deadline.within(STARTED_WITHIN_S)
     is_noted = with_full_timeout = False
@@ -326,7 +335,7 @@ def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fu
     """Poll all nodes.
 
     Raises:
-        CtlError: No node answers, and the runbook needs one.
+        CtlError: No node answers, and the runbook needs a node that answers.
     """
     slow = ALL_NODES if fully else ()
     if runbook.replaces_cluster:
@@ -337,7 +346,7 @@ def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fu
 def _round(
     session: Session, runbook: Runbook, observed: Observation, last: Planned | None, own: Sequence[RunFile]
 ) -> Planned:
-    """Plan once. Return `last` if the deadline cut short the poll, or the requests of a plan that fails."""
+    """Plan once. Return `last` instead if the deadline cut short the poll, or cut short the requests of a failing plan."""
     if last is not None and observed is last.observed:
         return last
     session.check_name(observed.cluster or session.settings.context_name or "")
@@ -389,7 +398,7 @@ def _try_tools(runbook: Runbook, run: Run) -> None:
     """Try the tools of all remaining steps before the first change.
 
     Raises:
-        CtlError: `refused`.
+        CtlError: `refused` if a tool does not work.
     """
     for step in () if run.progress.undoing else steps_left(runbook, run, undo=False):
         try:
@@ -432,7 +441,7 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
 
 @contextmanager
 def _releasing(runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
-    """Release the lock when the run ends, and print the path of the journal if it failed."""
+    """Release the lock when the run ends, and print the path of the journal if the run failed."""
     try:
         yield
     except CtlError as error:
@@ -453,9 +462,9 @@ def resume(session: Session, run_id: str) -> None:
     """Continue a run where its journal ends: with the next step, or with the undo that had started.
 
     Raises:
-        CtlError: The run has ended, another process is running it, its journal was changed, or a
-            rule of its next step fails; or how it ended, including `undone` if only its undo was
-            finished.
+        CtlError: The run has ended, another process is executing it, its journal was changed, or a rule of
+            its next step fails. Otherwise the error says how the run ended, and is `undone` if only the undo
+            was finished.
     """
     with reporting(session):
         _go_on(session, run_id, undo=False)
@@ -465,7 +474,7 @@ def abort(session: Session, run_id: str) -> None:
     """Undo a run, if that is still possible.
 
     Raises:
-        CtlError: As `resume`; `needs_attention`, an undo is not possible.
+        CtlError: As for `resume`; `needs_attention` if an undo is not possible.
     """
     with reporting(session):
         _go_on(session, run_id, undo=True)
@@ -508,7 +517,11 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
 
 
 def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None = None) -> None:
-    """Resume or abort a run. `typed`: its own command was typed again, and needs its confirmation."""
+    """Resume or abort a run.
+
+    `typed` is the runbook if the run's own command was typed again. That command then needs its usual
+    confirmation.
+    """
     session.deadline.lift()
     session.changes.check_with = Command("runs show", run_id)
     session.changes.run = run_id
@@ -569,7 +582,7 @@ def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
 
 
 def _ending_elsewhere(session: Session, runbook: Runbook, run: Run, observed: Observation) -> tuple[str, str] | None:
-    """Return the outcome of a run whose work another one has taken over, and a sentence on it."""
+    """Return the outcome of a run whose work another run has taken over, and a sentence that describes the outcome."""
     successor = successor_of(run.run_id, visible_past_runs(session, observed) if observed.statuses else [])
     if successor is not None:
         return _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run.run_id)
@@ -578,10 +591,10 @@ def _ending_elsewhere(session: Session, runbook: Runbook, run: Run, observed: Ob
 
 
 def _check_rest(runbook: Runbook, run: Run, plan: Plan) -> None:
-    """Refuse to resume a run whose next step would be refused. It can be resumed later.
+    """Refuse to resume a run whose next step would be refused. The run can still be resumed later.
 
     Raises:
-        CtlError: `refused`.
+        CtlError: `refused` if a rule of the next step does not hold.
     """
     if (error := refusal(plan.findings, plan.what)) is not None:
         error.add_hint(run.how_to_continue(runbook, way_back=True, when="once the checks pass"))
@@ -589,7 +602,7 @@ def _check_rest(runbook: Runbook, run: Run, plan: Plan) -> None:
 
 
 def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:
-    """Report that the run has ended. Write its receipt if a crash prevented that."""
+    """Report that the run has ended. Write the receipt if a crash kept the run from writing it."""
     message = str(file.records[-1].get("message"))
     if file.outcome == "done" and not undo:
         session.output.note(f"run {file.run_id} has already finished, with this result:")
@@ -608,10 +621,10 @@ def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile
 
 
 def _check_receipt(file: RunFile) -> None:
-    """A receipt is written last, so its journal must be complete.
+    """Check that the receipt, if any, matches the journal. A receipt is written last, so its journal must be complete.
 
     Raises:
-        CtlError: `journal_damaged`.
+        CtlError: `journal_damaged` if the two files do not match.
     """
     receipt = check_receipt(file)
     if receipt is not None and not receipt["matches"]:
@@ -626,7 +639,7 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
         by_name: The run changes the id of the cluster, so only the name is compared, and no node has to answer.
 
     Raises:
-        CtlError: This is not the cluster of the run, or not the one named by `--confirm`.
+        CtlError: The cluster is not the cluster of the run, or is not the cluster that `--confirm` names.
     """
     if by_name and session.settings.context_name == file.began.get("cluster"):
         session.check_name(str(file.began["cluster"]))
@@ -667,9 +680,7 @@ def _why_undone(file: RunFile) -> str:
 
 
 def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
-    """Undo a run on request (`why` None), or finish an undo that had started: then the run has
-    failed.
-    """
+    """Undo a run on request if `why` is None. Otherwise finish the undo of a failed run, and raise the failure."""
     what, cause = (
         ("the run was aborted", AS_REQUESTED) if why is None else ("finished the rollback of a run that had failed", why)
     )

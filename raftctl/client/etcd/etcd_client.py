@@ -1,5 +1,7 @@
-"""`ClusterClient` for etcd. Commands without a counterpart are refused before they use it, by their row
-in `command_table.py`.
+"""The `ClusterClient` for etcd.
+
+A command that has no counterpart on etcd is refused before it uses this client, according to the command's
+row in `command_table.py`.
 """
 
 from __future__ import annotations
@@ -33,15 +35,15 @@ from raftctl.errors import CtlError
 from raftctl.text import counted, human_bytes
 
 _POLL_S: Final = 1.0
-"""Between two polls of `listen`."""
+"""The interval between two polls of `listen`."""
 _TRIES_MAX: Final = 4
-"""A compaction between two replies makes their hashes incomparable."""
+"""The most attempts to compare hashes. A compaction between two replies makes their hashes incomparable."""
 _CALL_S: Final = 5.0
 _REWRITE_S: Final = 600.0
-"""Compaction and defragmentation go through the whole database."""
+"""The time limit for compaction and defragmentation, which process the whole database."""
 _ELECTED_S: Final = 30.0
 _SETTLED_S: Final = 8.0
-"""etcd refuses a new member for 5 s after another one has returned."""
+"""etcd refuses a new member for 5 s after another member has returned."""
 _PASSING: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
 """After these errors the same call may soon be accepted."""
 
@@ -73,12 +75,12 @@ class EtcdClient:
         return self._seen
 
     def follow(self, cluster_id: str, urls: Sequence[str]) -> None:
-        """Work with the cluster that a restore has made, and let the context remember it."""
+        """Switch to the cluster that a restore has created, and make the context remember that cluster."""
         self.identity.follow(cluster_id, urls)
         self.observe(full_timeout_for=ALL_NODES)
 
     def listed_members(self) -> dict[int, Member]:
-        """Return the members by number, as last listed, also without a quorum."""
+        """Return the members by number, as they were last listed. No quorum is needed."""
         poller = self._poller
         return {node: msgspec.structs.replace(one, client_urls=poller.urls_of(one)) for node, one in poller.members.items()}
 
@@ -90,14 +92,16 @@ class EtcdClient:
         return report.status
 
     def heartbeat(self, *, wait_s: float) -> ActionReply:
-        """A linearizable read at the leader, for which it asks a quorum."""
+        """Send a linearizable read to the leader, which makes the leader contact a quorum."""
         leader = self._leader()
         self._ask(leader.node_id, "KV/Range", encode({1: b"\0", 3: 1, 8: 1}), max(wait_s, _CALL_S))
         return _done("heartbeat", leader, f"a quorum confirmed that node {leader.node_id} leads term {leader.term}")
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
-        """Ask the leader to hand over. While the target is silent, the old leader goes on, and the
-        call ends with its limit.
+        """Ask the leader to transfer leadership.
+
+        If the target does not respond, the old leader continues to lead, and the call runs into its time
+        limit.
         """
         leader = self._leader()
         if expect is not None and expect.leader not in {None, leader.node_id}:
@@ -113,8 +117,8 @@ class EtcdClient:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
         last compaction. A member whose hash cannot be compared with the others has an error.
 
-        For the revision of a compaction etcd has no hash, or one that it cached before compacting
-        and forgets at a restart. So every other try asks for the present revision, 0.
+        For the revision of a compaction, etcd either has no hash, or has a hash that was cached before the
+        compaction and is lost at a restart. So every second try asks for the present revision, 0.
         """
 
         def ask(revision: int, node: int) -> DigestReply:
@@ -176,8 +180,10 @@ class EtcdClient:
     # -- members -----------------------------------------------------------------------------------
 
     def add_member(self, name: str, peer_url: str) -> ActionReply:
-        """Add a learner. The reply has the options with which it must be started. A URL can be
-        added only once, so a lost reply shows in the list.
+        """Add a learner. The reply has the options with which the learner must be started.
+
+        A peer URL can be added only once, so after a lost reply the member list shows whether the learner was
+        added.
         """
         leader, again = self._leader(), poll(_SETTLED_S, every_s=1.0)
         members = self.members()
@@ -207,7 +213,7 @@ class EtcdClient:
         return ActionReply(action="change_voters", node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
-        """Remove a member; a leader hands over first."""
+        """Remove a member. If the member leads, transfer leadership first."""
         request = encode({1: self._poller.members[node].id})
         self._leader_as_planned(expect)
         leader = self._away_from(node)
@@ -223,7 +229,7 @@ class EtcdClient:
         """Return the name, the id and the URLs of a member as last listed.
 
         Raises:
-            CtlError: refused, it has never started.
+            CtlError: `refused` if the member has never started.
         """
         member = self._poller.members[node]
         if not member.name:
@@ -239,10 +245,10 @@ class EtcdClient:
         return False
 
     def answer_at(self, url: str) -> Status | None:
-        """Return the status of whichever member answers at a URL; None if none does.
+        """Return the status of whichever member answers at a URL, or None if no member answers.
 
         Raises:
-            CtlError: the member refuses this user.
+            CtlError: The member refuses this user.
         """
         try:
             return self._status_at(url)
@@ -280,8 +286,11 @@ class EtcdClient:
         return self._if_unchanged(key, revision, encode({3: encode({1: key})}))
 
     def _if_unchanged(self, key: bytes, revision: int | None, operation: bytes) -> models.WriteReply:
-        """Compare the revision of the key, None: it does not exist. Raises: CtlError:
-        precondition_failed.
+        """Carry out `operation` only if the key has this revision. A `revision` of None means that the key
+        must not exist.
+
+        Raises:
+            CtlError: `precondition_failed` if the key has changed.
         """
         compare = encode({2: 1, 3: key}) if revision is None else encode({2: 2, 3: key, 6: revision})
         reply = self._change("KV/Txn", encode({1: compare, 2: operation}))
@@ -290,8 +299,10 @@ class EtcdClient:
         return models.WriteReply(revision=header_of(reply).revision)
 
     def _away_from(self, node: int) -> NodeStatus:
-        """Make another voter lead, if there is one; return the leader. Raises: CtlError:
-        not_observed.
+        """Transfer leadership from `node` to another voter, if there is one, and return the leader.
+
+        Raises:
+            CtlError: `not_observed` if the transfer is not observed in time.
         """
         leader = self._leader()
         observed = self._seen or self.observe()
@@ -308,12 +319,14 @@ class EtcdClient:
     # -- space -------------------------------------------------------------------------------------
 
     def usage(self, node: int, read_for_s: float) -> list[PrefixUsage]:
-        """Return keys and bytes by prefix, as one member has them; it needs no quorum."""
+        """Return the number of keys and bytes by prefix, as one member has them. No quorum is needed."""
         return usage_of(functools.partial(self._ask, node, "KV/Range"), read_for_s)
 
     def compact(self, upto: int) -> ActionReply:
-        """Delete old revisions. After a lost reply it is asked again, and says if it was done.
-        Raises: CtlError: not_observed, the second reply was lost too.
+        """Delete old revisions. After a lost reply the request is repeated, and etcd then says whether it was done.
+
+        Raises:
+            CtlError: `not_observed` if the second reply is lost too.
         """
         leader = self._leader()
         for is_again in (False, True):
@@ -334,10 +347,10 @@ class EtcdClient:
         return _done("compact", leader, f"deleted the history before revision {upto}")
 
     def defragment(self, node: int) -> ActionReply:
-        """Rewrite the database of a member; a leader hands over first.
+        """Rewrite the database of a member. If the member leads, transfer leadership first.
 
         Raises:
-            CtlError: not_observed, it has failed in the middle, or may still be at it.
+            CtlError: `not_observed` if the defragmentation failed halfway, or may still be running.
         """
         self._away_from(node)
         before, url = self._status(node).size_bytes, self._poller.urls[node]
@@ -369,8 +382,12 @@ class EtcdClient:
         return _done("defragment", leader, message, node=node, effective={"size_bytes": after, "size_bytes_before": before})
 
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
-        """Clear alarms, each a node and a code, then grant a lease of a second: a write that leaves
-        no key. Raises: CtlError: writes are still refused.
+        """Clear the alarms, each given as a node and a code, and check that writes work.
+
+        The check grants a lease of one second, which is a write that leaves no key behind.
+
+        Raises:
+            CtlError: etcd still refuses writes.
         """
         leader = self._leader()
         cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
@@ -379,8 +396,9 @@ class EtcdClient:
         return _done("clear_alarms", leader, f"{what}; writes are accepted")
 
     def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
-        """Return how many alarms were cleared. `is_meant` gets the id of the member and the
-        name.
+        """Clear the alarms that `is_meant` selects, and return their number.
+
+        `is_meant` gets the id of the member and the name of the alarm.
         """
         self.observe()
         count = 0
@@ -392,14 +410,14 @@ class EtcdClient:
         return count
 
     def confirmed_revision(self, node: int) -> int | None:
-        """Return a member's revision once it has every acknowledged write; None: that is unknown."""
+        """Return a member's revision once the member has every acknowledged write, or None if that cannot be confirmed."""
         try:
             return header_of(self._ask(node, "KV/Range", encode({1: RECORD_KEY}))).revision
         except CtlError:
             return None
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
-        """Yield the snapshot of a member: its database, then the SHA-256 of that."""
+        """Yield the snapshot of a member: the database, followed by the database's SHA-256."""
         self._status(node)
         for message in self._channels.stream(self._poller.urls[node], "Maintenance/Snapshot", within_s=_REWRITE_S * 6):
             yield from blobs(decode(message), 3)
@@ -407,15 +425,21 @@ class EtcdClient:
     # -- one call ----------------------------------------------------------------------------------
 
     def _leader(self) -> NodeStatus:
-        """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
+        """Return the leader, as last seen or polled again.
+
+        Raises:
+            CtlError: `no_leader` if no member leads.
+        """
         leader = (self._seen or self.observe()).leader or self.observe(full_timeout_for=ALL_NODES).leader
         if leader is None:
             raise CtlError("no_leader", "etcd has no leader", hint=see("doctor"))
         return leader
 
     def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:
-        """Return the leader for a change of members. etcd takes no condition, so the members are
-        polled again. Raises: CtlError: precondition_failed, they are not those of the last poll.
+        """Return the leader for a change of members. etcd has no conditional changes, so the members are polled again.
+
+        Raises:
+            CtlError: `precondition_failed` if the members have changed since the last poll.
         """
         planned = self._leader().membership
         if expect is not None:
@@ -433,7 +457,11 @@ class EtcdClient:
         return self._channels.change(url, method, request, within_s=max(wait_s, _CALL_S))
 
     def _ask(self, node: int, method: str, request: bytes = b"", within_s: float = _CALL_S) -> bytes:
-        """Return the reply of this member. Raises: CtlError: other_node, another one has replied."""
+        """Return the reply of this member.
+
+        Raises:
+            CtlError: `other_node` if a different member has replied.
+        """
         url = self._poller.urls[node]
         reply = self._channels.read(url, method, request, within_s=within_s)
         if (member := header_of(reply).member) and self._poller.numbers.get(member) != node:
@@ -442,7 +470,7 @@ class EtcdClient:
         return reply
 
     def _status(self, node: int) -> Status:
-        """Also the check before a call to one member whose reply names none."""
+        """Return the status of a member. This also verifies who answers, before a call whose reply has no member id."""
         return status_of(self._ask(node, "Maintenance/Status", within_s=self._request_timeout_s))
 
     def _status_at(self, url: str) -> Status:
@@ -450,7 +478,7 @@ class EtcdClient:
 
 
 def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, DigestReply | CtlError]:
-    """Keep the hashes of the most frequent revision and compaction; the others become errors."""
+    """Keep the hashes with the most frequent revision and compaction. Replace all other hashes with errors."""
     places = {node: (one.index, one.digest.partition("-")[2]) for node, one in found.items() if isinstance(one, DigestReply)}
     common = max(places.values(), key=list(places.values()).count, default=None)
     return dict(found) | {

@@ -17,9 +17,11 @@ def node_named(typed: str, members: Mapping[int, Member]) -> int:
     """Return the number of a member.
 
     Args:
-        typed: its number, its name, or its id as etcdctl prints it.
-        members: by number.
-    Raises: CtlError: usage, several members can be meant; not_found_here, no member is.
+        typed: The member's number, its name, or its id as etcdctl prints it.
+        members: The members by number.
+
+    Raises:
+        CtlError: `usage` if several members match; `not_found_here` if no member matches.
     """
     word = typed.strip()
     found = [
@@ -33,7 +35,7 @@ def node_named(typed: str, members: Mapping[int, Member]) -> int:
     if found:
         return found[0]
     if word.isdigit():
-        return node_number(word)  # the rules of the command say what is wrong with it
+        return node_number(word)  # the rules of the command report that there is no such member
     known = ", ".join(f"{member.name or f'{member.id:x}'} ({number})" for number, member in sorted(members.items()))
     raise CtlError(
         "not_found_here", f"no member of etcd is called {printable(word)!r}", hint=f"members: {printable(known) or 'none'}"
@@ -46,7 +48,7 @@ def _described(number: int, member: Member) -> str:
 
 
 def initial_cluster_of(members: Iterable[Member], names: Mapping[int, str] | None = None) -> str:
-    """Return the value of --initial-cluster. `names`: by id, of members that have never started."""
+    """Return the value of --initial-cluster. `names` has the names of members that have never started, by member id."""
     return ",".join(f"{(names or {}).get(one.id, one.name)}={url}" for one in members for url in one.peer_urls)
 
 

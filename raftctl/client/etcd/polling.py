@@ -1,7 +1,7 @@
 """Polls the members of an etcd cluster, and makes one observation of their replies.
 
-etcd's leader reports nothing of its followers, so the lag of each is what the leader has committed
-less what the follower itself has applied.
+etcd's leader reports nothing about its followers. So a follower's lag is the leader's committed index minus
+the follower's own applied index.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ _REPORTED: Final = (
     *("cluster", "cluster_id", "node_id", "incarnation", "version", "advertised", "state", "term", "leader", "last_log"),
     *("committed", "applied", "membership", "alarms", "replication", "etcd"),
 )
-"""Fields of a status that have a meaning here."""
+"""The fields of a node's status that have a meaning on etcd."""
 _RESTORED_APART: Final = (
     "if the members were restored one by one, each is a cluster of its own: restore all of them from one snapshot"
 )
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """What the member at `url` replied. `is_balancer`: two members have answered there."""
+    """The reply of the member at `url`. `is_balancer` is true if two members have answered at that URL."""
 
     url: str
     status: Status
@@ -56,7 +56,10 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class Poller:
-    """Remembers where each member answered. `cluster`: the name to show, empty: the id."""
+    """Polls the members, and remembers where each member answered.
+
+    `cluster` is the name to show. If the name is empty, the cluster's id is shown.
+    """
 
     def __init__(
         self,
@@ -75,15 +78,16 @@ class Poller:
         self._cluster = cluster
         self.identity = identity
         self.urls: dict[int, str] = {}
-        """By number of the member."""
+        """The URL at which each member answered, by member number."""
         self.members: dict[int, Member] = {}
-        """By number, as last listed."""
+        """The members by number, as they were last listed."""
 
     def observe(self, within_s: float) -> Observation:
-        """Poll all endpoints, then the members that none of them is, at each of their URLs in turn.
+        """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn.
 
-        If no endpoint lists the members, those last seen are asked: a runbook may have stopped the
-        only endpoint. An endpoint of another cluster is not passed over at the first contact.
+        If no endpoint lists the members, the members that were last seen are asked, because a runbook may
+        have stopped the only endpoint. That fallback is not used at the first contact if an endpoint belongs
+        to another cluster.
         """
         replies, failed = self._ask(self._endpoints, within_s)
         meant = self.identity.meant_among([reply.cluster_id for reply in replies])
@@ -139,7 +143,7 @@ class Poller:
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=self._learn(members, [one.status for one in own]))
 
     def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
-        """Tell the identity of a poll, and return its answer."""
+        """Pass a poll to `Identity.learn`, and return the result."""
         if not members:
             return 0
         numbers = self.numbers
@@ -158,7 +162,9 @@ class Poller:
         return {member.id: number for number, member in self.members.items()}
 
     def urls_of(self, member: Member) -> tuple[str, ...]:
-        """Return the client URLs of a member: first where it has answered, last those of loopback."""
+        """Return the client URLs of a member. The URL at which the member answered comes first, and loopback
+        URLs come last.
+        """
         answered = self.urls.get(self.numbers.get(member.id, 0))
         return tuple(sorted(member.client_urls, key=lambda url: (url != answered, is_loopback(url))))
 
@@ -177,9 +183,9 @@ class Poller:
                         metrics = self._channels.metrics(url, within_s) or Metrics()
                         status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
                 reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
-                members = members_of(reply)  # a learner does not answer that
+                members = members_of(reply)  # a learner cannot list the members
                 own = [one for member in members if member.id == status.header.member for one in member.client_urls]
-                sightings.note(f"{status.header.cluster:x}", own)  # an endpoint may be another URL than the member's
+                sightings.note(f"{status.header.cluster:x}", own)  # the endpoint may differ from the member's own URLs
                 return Reply(url, status, members, header_of(reply).member not in {0, status.header.member})
             except ValueError as error:
                 raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
@@ -245,8 +251,12 @@ class Poller:
 
 
 class _View(msgspec.Struct, frozen=True):
-    """What all statuses have in common. `numbers`: by member id. `answering`: ids of members.
-    `alarm_source`: the one whose status has the alarms of the others.
+    """What all statuses of a poll have in common.
+
+    Attributes:
+        numbers: The node number of each member id.
+        answering: The ids of the members that answer.
+        alarm_source: The member whose status also carries the alarms of members that do not answer.
     """
 
     numbers: dict[int, int]
@@ -290,7 +300,7 @@ def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
 
 
 def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
-    """Return the row of a first member that has started empty, and so has formed a cluster with the old ids."""
+    """Return the row of an initial member that started empty, and so formed a cluster of its own with the old ids."""
     node, is_empty = view.numbers[member.id], reply.status.header.revision <= 1
     rebuild = Command("rejoin-node", node)
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
@@ -304,7 +314,7 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
 
 
 def _unlisted(reply: Reply) -> NodeReport:
-    """A learner that is the only endpoint, or a member that was removed a moment ago."""
+    """Return the row of a member that is in no member list: a learner that is the only endpoint, or a removed member."""
     message, hint = "answers, but is no longer a member", Advice(Command("context refresh"))
     if reply.status.is_learner:
         message, hint = "is a learner, which cannot list the members", Advice("name a voter: --endpoint URL")
@@ -314,9 +324,9 @@ def _unlisted(reply: Reply) -> NodeReport:
 
 
 def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:
-    """Return the newest list of the members of a cluster. A learner has none.
+    """Return the newest member list of a cluster. Learners report no list.
 
-    The revision comes first: a member that has started empty counts its own terms.
+    Lists are compared by revision first, because a member that started empty counts its own terms.
     """
     telling = [reply for reply in replies if reply.cluster_id == cluster_id and reply.members]
     return (

@@ -1,8 +1,8 @@
 """Stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or static
 pod of this machine, or by asking a person.
 
-Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop
-and a start are observed at the member's addresses, and a member that answers as another one is stopped.
+Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
+are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ _EXAMPLES: Final = {
     words.split()[0]: f"ssh root@HOST /usr/local/sbin/etcd-member {words}"
     for words in ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
 }
-"""The scripts in `examples/etcd/` take these words."""
+"""Example commands, with the arguments that the scripts in `examples/etcd/` take."""
 POLLS_UNTIL_DOWN: Final = 3
-"""A single reply may get lost."""
+"""A member counts as stopped after this many polls without a reply, because a single reply may get lost."""
 TYPE_THEM: Final = "run the commands above (a resumed run prints them again)"
 
 
@@ -45,10 +45,10 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
 
     Args:
         wipes: Whether the member is going to lose its data.
-        loads: Whether it is going to get that of a snapshot.
+        loads: Whether the member is going to get the data of a snapshot.
 
     Raises:
-        CtlError: usage, etcd has no such driver; config, commands are missing or wrong.
+        CtlError: `usage` if etcd has no such driver; `config` if commands are missing or wrong.
     """
     name = asked or session.settings.node(node).driver
     if asked is None and name == "http":
@@ -84,13 +84,15 @@ class MemberDriver:
         self._needs = needs
         self._local = None if machine.process is None else LocalMember(machine.process, machine.place.client_url)
         self._report: MachineReport | None = None
-        """The latest one. None is kept for another process, as the manifest may change meanwhile."""
+        """The latest report of the machine. Reports are not saved for a later process, as the manifest may
+        change meanwhile.
+        """
 
     def try_typed(self) -> None:
         """Let a person run `check` on a machine that raftctl does not reach, and judge its report.
 
         Raises:
-            CtlError: needs_operator, there is no report in time; refused, as for `check_report`.
+            CtlError: `needs_operator` if no report arrives in time; `refused` as for `check_report`.
         """
         machine, run = self.machine, self._run
         if not machine.is_typed or self._report is not None:
@@ -110,10 +112,10 @@ class MemberDriver:
         self.check_report()
 
     def check_report(self) -> None:
-        """Judge the latest report. A context without `check` gets its first one from `stop`.
+        """Judge the latest report. If the context has no `check` command, the first report comes from `stop`.
 
         Raises:
-            CtlError: refused, the machine cannot do what the run needs.
+            CtlError: `refused` if the machine cannot do what the run needs.
         """
         if self._report is not None and DRIVERS_WORK not in self._run.overrides:
             self._report.check(self.machine.place.name, self._needs, finds_directories=self.machine.driver == "command")
@@ -124,7 +126,10 @@ class MemberDriver:
         self._stop(f"stop the process of {self.machine}, and keep it stopped", guarded=self.machine.asks)
 
     def _stop(self, request: str, *, guarded: bool) -> None:
-        """A member that hangs does not answer either, but accepts connections."""
+        """Stop the member, and wait until it neither answers nor accepts connections.
+
+        Both are checked because a hanging member does not answer, but still accepts connections.
+        """
         place = self.machine.place
 
         def is_stopped() -> bool:
@@ -136,12 +141,13 @@ class MemberDriver:
         self.has_stopped = True
 
     def answers(self, member_id: str) -> bool:
-        """Return whether the member answers under this id. Stop it if it answers as another member.
+        """Return whether the member answers under this id. Stop the member if it answers with the wrong identity.
 
-        The first member of a cluster gets the same ids again when it starts empty, so ids are no proof.
+        The initial member of a cluster gets the same ids again when it starts empty, so ids alone are no
+        proof.
 
         Raises:
-            CtlError: needs_attention, it has answered under a wrong id or empty.
+            CtlError: `needs_attention` if the member has answered under a wrong id, or with an empty store.
         """
         client, place = self._run.session.etcd, self.machine.place
         if (status := client.answer_at(place.client_url)) is None:
@@ -156,10 +162,10 @@ class MemberDriver:
         return member == member_id  # behind a balancer, another member may answer
 
     def stop_stranger(self, how: str) -> NoReturn:
-        """Stop a member that must not serve, whatever the rules say. `how` says how it has answered.
+        """Stop a member that must not serve, whatever the rules say. `how` says how the member has answered.
 
         Raises:
-            CtlError: needs_attention, always.
+            CtlError: Always, with the code `needs_attention`.
         """
         machine = self.machine
         self._state.strangers[machine.node] = True
@@ -180,10 +186,10 @@ class MemberDriver:
             self._until(lambda: self.answers(self.machine.place.old_id), self._to_start)
 
     def start_as_before(self, initial_cluster: str) -> None:
-        """Undo a stop. The member may still run, and may have no quorum with which to answer."""
+        """Undo a stop. The member may still be running, and may be unable to answer because there is no quorum."""
         machine = self.machine
         self._say(self._to_start)
-        if self._local is None:  # also if it runs: its manifest may be away
+        if self._local is None:  # even if the member runs, because its manifest may have been moved away
             self._do("start", {"initial_cluster": initial_cluster})
         elif not machine.listens():
             self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
@@ -215,8 +221,9 @@ class MemberDriver:
             self._until(lambda: self.answers(new_id), request, guarded=machine.is_typed)
 
     def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
-        """Do `verbs`, which are separated by spaces, or ask a person to do them. All but `start` check
-        the rules of the step first.
+        """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.
+
+        Every verb except `start` checks the rules of the step first.
 
         Args:
             request: What a person is asked to do.
@@ -224,7 +231,7 @@ class MemberDriver:
             archive: The file that `load` reads.
 
         Raises:
-            CtlError: command_failed; refused, a rule of the step does not hold.
+            CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
         """
         if verbs != "start":
             self._run.guard()
@@ -233,10 +240,10 @@ class MemberDriver:
             self._do(verb, {"retired": retired}, archive if verb == "load" else None)
 
     def check_runs(self) -> None:
-        """Check that a process which this driver has started has not ended.
+        """Check that a process which this driver has started is still running.
 
         Raises:
-            CtlError: command_failed, it has.
+            CtlError: `command_failed` if the process has exited.
         """
         if self._local is not None:
             self._local.check_runs()
@@ -271,7 +278,11 @@ class MemberDriver:
             self._report = report
 
     def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
-        """Print the command of a verb, if raftctl knows one. Only a report proves that the scripts were copied."""
+        """Print the command of a verb, if raftctl knows the command.
+
+        Until the machine has sent a report, the scripts may be missing there, so the command that copies them
+        is printed too.
+        """
         pod, say = self.machine.pod, self._run.output.say
         if pod is not None and verb in {"check", "stop"} and self._report is None:
             say(printable(f"  $ {pod.copy_command}"))

@@ -1,10 +1,10 @@
-"""replace-node on etcd: a new member on another machine takes the place of one that is dead or to
-be retired.
+"""replace-node on etcd: a new member on another machine replaces a member that is dead or is to be retired.
 
-A running member is removed last, so that the failure tolerance does not drop. A dead one is removed
-first, as etcd adds no member while a voter is down, and so is one with an alarm, as etcd refuses
-writes until it is gone. Source: etcd's operations guide (replace a failed
-member).
+A running member is removed last, so that the failure tolerance does not drop. A dead member is removed first,
+because etcd adds no member while a voter is down. A member with an alarm is removed first too, because etcd
+refuses writes until that member is gone.
+
+Source: etcd's operations guide (replace a failed member).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from raftctl.text import human_seconds
 
 
 class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`new`: `NAME=PEER-URL`."""
+    """The parameters of a replacement. `new` has the form `NAME=PEER-URL`."""
 
     old: int
     new: str
@@ -38,7 +38,7 @@ class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EtcdReplaceState(ExchangeState, kw_only=True):
-    """What a replacement remembers. `old_first`: the old member is removed before the new one is added."""
+    """What a replacement remembers. With `old_first`, the old member is removed before the new member is added."""
 
     old_first: bool = False
     new_node: int | None = None
@@ -110,7 +110,7 @@ class EtcdReplace(Runbook):
         return [leave, *join, prove] if state.old_first else [*join, leave, prove]
 
     def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
-        """A running member is removed only while the one that replaces it is up."""
+        """Return the rules for the removal. A running member is removed only while its replacement is up."""
         rules, state = rules_to_remove(run, observed, self.state.is_old), self.state
         if rules and "catch-up" in run.progress.done:
             is_up = number_of(run, state.is_new) in observed.up_without(self.params.old)
@@ -122,7 +122,7 @@ class EtcdReplace(Runbook):
         return membership.why_removed_for_good(run, self.state, f"node {self.params.old}")
 
     def _start(self, run: Run) -> str:
-        """Ask a person to start the new member. It has started once it has published its name."""
+        """Ask a person to start the new member. The member counts as started once it has published its name."""
         client, state, limit_s = run.session.etcd, self.state, self.params.timeout_s
         initial = initial_cluster_of(client.members(), {int(state.new_id, 16): state.name})
         run.output.say(

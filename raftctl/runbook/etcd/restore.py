@@ -1,11 +1,12 @@
 """backup restore on etcd: give all members the data of one snapshot, as a new cluster.
 
 Every data directory is made on this machine before a member is stopped, so the other machines need no
-etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. Old
-data is renamed, and put back if the run is undone, which is possible until a majority runs.
+etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. The old data
+is renamed, and is put back if the run is undone. An undo is possible until a majority of the restored members
+runs.
 
-Machines that were off may return at any time, and their old cluster may then acknowledge writes. So no
-member is loaded, and no `load` is printed, once a member has answered for another cluster than the new one.
+Machines that were off may return at any time, and their old cluster may then acknowledge writes. So no member
+is loaded, and no `load` is printed, once a member has answered for any cluster other than the new cluster.
 Source: etcd's guide to disaster recovery.
 """
 
@@ -57,7 +58,7 @@ from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
 _ELECTS_S: Final = 10.0
-"""A majority of members that all run has a leader after this time."""
+"""The time within which a running majority of the members elects a leader."""
 _SERVES: Final = "the restored cluster may have accepted writes"
 
 
@@ -115,12 +116,14 @@ class EtcdRestore(Runbook):
     # -- rules -------------------------------------------------------------------------------------
 
     def _try_machines(self, run: Run) -> None:
-        """Check the machines only now: the data that was made may have taken the space of a member."""
+        """Check the machines just before the stop, because the data directories that were built may have used
+        up a member's disk.
+        """
         if not run.has_begun("stop"):
             try_drivers(run, [self._driver(run, node).machine for node in self._nodes], self._needs)
 
     def _look(self, run: Run) -> None:
-        """End the run without an undo if the old cluster is back: which one to keep is the operator's choice."""
+        """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
         if self._successor(run) is None:
             self._not_restored(run)
 
@@ -129,7 +132,8 @@ class EtcdRestore(Runbook):
         state, rules = self.state, [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
         if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
             rules.append(quorum_lost(observed))
-        if not state.had_quorum and state.known_revision is not None:  # else the plan has accepted the loss of new writes
+        # If the plan saw a quorum, it has already accepted the loss of new writes.
+        if not state.had_quorum and state.known_revision is not None:
             revision = max(run.session.etcd.identity.known.revision, highest_revision(observed))
             rules.append(no_new_writes(revision, max(state.known_revision, state.saved_revision), run.run_id))
         return rules
@@ -139,7 +143,9 @@ class EtcdRestore(Runbook):
         return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
     def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
-        """`why_no_undo` decides whether an undo begins. This ends one during which the new cluster has formed."""
+        """Return the rule that stops an undo if the new cluster forms meanwhile. `why_no_undo` decides
+        whether an undo begins.
+        """
         serves = self._is_undoing and self._cluster_id in self._clusters(run).values()
         wanted = "the restored cluster has not formed"
         return [finding("not-serving", not serves, "the restored cluster answers" if serves else wanted, wanted)]
@@ -151,9 +157,10 @@ class EtcdRestore(Runbook):
         return finding("latest-restore", successor is None, measured, "no later restore has changed the members", hint=hint)
 
     def _successor(self, run: Run) -> str | None:
-        """Describe a later restore that has changed the members, which this run must then leave alone.
+        """Describe a later restore that has changed the members. This run must then leave the members alone.
 
-        A restore from another machine has no journal here. It shows as a third cluster on a majority of the members.
+        A restore from another machine has no journal here. Such a restore shows as a third cluster on a
+        majority of the members.
         """
         later = itertools.takewhile(lambda one: one.run_id != run.run_id, restores(self.state.cluster))
         for one in later:
@@ -204,7 +211,7 @@ class EtcdRestore(Runbook):
         return f"the snapshot has revision {restored}"
 
     def _stop(self, run: Run) -> str:
-        """Stop the members that serve last: a machine that is off ends the run before anything is lost."""
+        """Stop all members, the running members last. If a machine is off, the run then fails before any service is lost."""
         members, driven = self.params.members, self._driven(run)
         running = listening(members)
         asked = [node for node in running if node not in driven]
@@ -222,7 +229,7 @@ class EtcdRestore(Runbook):
         for node in asked:
             self._driver(run, node).try_typed()
         stop(node for node in driven if node not in running)
-        for node in asked:  # before the others, so that those serve until a person has time
+        for node in asked:  # these members come first, so that the other members serve until a person has time
             self._act(run, node, "stop", "stop it, and keep it stopped")
         self._await(run, "stopped", asked, lambda: [*listening({node: members[node] for node in asked})], guarded=True)
         stop(node for node in driven if node in running)
@@ -235,7 +242,7 @@ class EtcdRestore(Runbook):
         return "all members are stopped"
 
     def _load(self, run: Run) -> str:
-        """Leave alone the members that already serve the new cluster, because a person has started them."""
+        """Load the new data, except on members that a person has started and that already serve the new cluster."""
         waiting = self._not_restored(run) if self.state.serves else self._nodes
         for node in (driven := self._driven(run)):
             if node in waiting:
@@ -244,7 +251,11 @@ class EtcdRestore(Runbook):
         return f"you load the data of {node_list(asked)} in the next step" if asked else ""
 
     def _load_member(self, run: Run, node: int) -> None:
-        """A member that another process has stopped may have been started since. A second load changes nothing."""
+        """Load the data of one member. A second load changes nothing.
+
+        The member is stopped again unless this process has seen it stopped, because it may have been started
+        meanwhile.
+        """
         if not (driver := self._driver(run, node)).has_stopped or driver.machine.listens():
             driver.stop()
         self._act(run, node, "load")
@@ -252,7 +263,7 @@ class EtcdRestore(Runbook):
 
     def _start(self, run: Run) -> str:
         waiting, driven = self._not_restored(run), self._driven(run)
-        self.state.initial_cluster = self._members()  # a journal of version 0.3 lacks it
+        self.state.initial_cluster = self._members()  # a journal of version 0.3 lacks this field
         started = [node for node in waiting if node in driven]
         for node in started:
             if node not in self._loaded:
@@ -282,7 +293,10 @@ class EtcdRestore(Runbook):
         return summary
 
     def _follow(self, run: Run) -> None:
-        """Give the context the new id, and the members in place of endpoints that lead to none."""
+        """Give the context the id of the new cluster, and drop the endpoints that do not lead to that cluster.
+
+        If no endpoint is left, the context gets the members' URLs.
+        """
         settings, client, cluster_id = run.session.settings, run.session.etcd, self._cluster_id
         urls = [member.client_urls[0] for member in self.params.members.values()]
         name, entry = settings.context_name, settings.context
@@ -306,7 +320,10 @@ class EtcdRestore(Runbook):
         return _SERVES if serves and run.has_begun("start") and self._successor(run) is None else ""
 
     def why_no_undo(self, run: Run) -> str | None:
-        """Judge by the answers. A member that runs does not answer until its first quorum, so wait for an election."""
+        """Return a reason if any member has answered for the restored cluster.
+
+        A running member does not answer until it first reaches a quorum, so the method waits for an election.
+        """
         if self._successor(run) is not None or not run.has_begun("start"):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
@@ -318,9 +335,10 @@ class EtcdRestore(Runbook):
                 return None
 
     def _put_back(self, run: Run) -> None:
-        """Give each member its old data, and start those that ran. Go on past one that fails.
+        """Give each member its old data back, and start the members that ran before. Continue past a member that fails.
 
-        All are stopped before any gets its old data, as the others could still form the new cluster.
+        All members are stopped before any member gets its old data, because the others could still form the
+        new cluster.
         """
         state, driven, old = self.state, self._driven(run), self._clusters(run)
         if (successor := self._successor(run)) is not None:
@@ -356,7 +374,7 @@ class EtcdRestore(Runbook):
                     failed[node] = error
         state.back = [*state.back, *(node for node in touched if node not in failed)]
         run.save()
-        if state.backup:  # without a quorum, a member that was started again sends no other
+        if state.backup:  # without a quorum, a restarted member cannot send another snapshot
             run.output.note(
                 Advice("      the snapshot from step 1 is kept; to restore it", Command("backup restore", state.backup))
             )
@@ -407,8 +425,10 @@ class EtcdRestore(Runbook):
         polls: int = 1,
         guarded: bool = False,
     ) -> None:
-        """Wait for `nodes` until none is missing `polls` times in a row. While a person has to act, neither
-        the time limit nor Ctrl-C undoes the run. `guarded` is as for `Run.poll`.
+        """Wait for `nodes` until `missing` returns no node in `polls` consecutive polls.
+
+        While a person has to act, neither the time limit nor Ctrl-C undoes the run. `guarded` is as for
+        `Run.poll`.
         """
         again, count, driven = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded), 0, {*self._driven(run)}
         try:
@@ -429,10 +449,10 @@ class EtcdRestore(Runbook):
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
 
     def _clusters(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
-        """Return the id of the cluster for which each member answers; by default, each restored one.
+        """Return the id of the cluster for which each member answers. By default, the restored members are asked.
 
         Raises:
-            CtlError: needs_operator, a member refuses this user after the start.
+            CtlError: `needs_operator` if a member refuses this user after the start.
         """
         members = self.params.members if members is None else members
         try:
@@ -449,7 +469,7 @@ class EtcdRestore(Runbook):
         return {node: cluster for node, cluster in zip(members, found, strict=True) if cluster is not None}
 
     def _returned(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
-        """Return the members that answer for another cluster than the new one, or have done so since the stop."""
+        """Return the members that answer for a cluster other than the new cluster, or have done so since the stop."""
         if "stop" not in run.progress.done:
             return []
         answers = [*clusters.items(), *self._clusters(run, self.params.given_up).items(), *self._sighted(run)]
@@ -475,7 +495,8 @@ class EtcdRestore(Runbook):
             started: The members that this process has started with the new data.
 
         Raises:
-            CtlError: needs_operator, the old cluster is back; needs_attention, a member in `started` is in it.
+            CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
+                belongs to the old cluster.
         """
         self._note_serving(run, clusters := self._clusters(run))
         left = [node for node in self._nodes if clusters.get(node) != self._cluster_id]

@@ -1,4 +1,4 @@
-"""The plan of `backup restore` on etcd: its parameters, its rules, what it tells of losses, and its first state."""
+"""The plan of `backup restore` on etcd: the parameters, the rules, the warnings about lost data, and the initial state."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ from raftctl.text import human_bytes, listed, node_list
 
 NAME: Final = "etcd-restore"
 BUMP: Final = 1_000_000_000
-"""etcd's own advice: more than a week of writes at 1500 a second."""
+"""The revision bump that etcd's documentation advises. It covers more than a week of 1500 writes a second."""
 _LOG_BYTES: Final = 64_000_000
-"""etcd allocates each file of its log whole. A running member has a second one ready."""
+"""The size of one file of etcd's log. etcd preallocates each file, and a running member keeps a second file ready."""
 _LOCK_UNKNOWN: Final = Finding(
     rule="no-lock",
     verdict=Verdict.WARN,
@@ -48,7 +48,7 @@ _LOCK_UNKNOWN: Final = Finding(
 
 
 class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
-    """`has_hash`: false for a database that was copied from a data directory."""
+    """A snapshot file. `has_hash` is false for a database that was copied from a data directory."""
 
     path: str
     size_bytes: int
@@ -59,12 +59,12 @@ class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a restore. Members and drivers are by number.
+    """The parameters of a restore. Members and drivers are keyed by node number.
 
     Attributes:
-        file: None for the data of a survivor.
-        before: The restored members that have had other URLs so far, with those.
-        own_urls: If only the file names the members: the URLs that are known to be of this cluster.
+        file: The snapshot, or None to restore the data of a survivor.
+        before: The restored members whose URLs change, with their old URLs.
+        own_urls: The URLs that are known to belong to this cluster, if only the file names the members.
         quota_bytes: The smallest quota of a member; 0 if none is known.
     """
 
@@ -81,7 +81,7 @@ class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def given_up(self) -> dict[int, Member]:
-        """The members that must not run: those that are left out, and those that move, at their old addresses."""
+        """The members that must not run: the members that are left out, and the moving members at their old addresses."""
         used = {url for member in self.members.values() for url in (*member.peer_urls, *member.client_urls)}
         return self.left_out | {
             node: one for node, one in self.before.items() if used.isdisjoint((*one.peer_urls, *one.client_urls))
@@ -97,7 +97,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         old_id: The id of the cluster that is replaced; empty if it has never answered.
         known_revision: The highest revision of that cluster that the plan knew of.
         had_quorum: Whether the plan saw a cluster that accepts writes.
-        token: Makes the ids of the new cluster.
+        token: The cluster token, from which etcd derives the ids of the new cluster.
         retired: The name that the old data gets.
         load_bytes: The space that the new data takes on each member.
         backup: The snapshot of the old cluster, at `saved_revision`.
@@ -138,7 +138,9 @@ def new_cluster_id(members: Iterable[Member], token: str) -> str:
 
 
 def listening(members: Mapping[int, Member]) -> dict[int, str]:
-    """Return an address of each member that runs. Without a quorum it may answer no request."""
+    """Return an address of each member that accepts connections. Without a quorum, a running member may
+    answer no request.
+    """
     places = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
     found = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
     return dict(place for place, is_open in zip(places, found, strict=True) if is_open)
@@ -155,7 +157,8 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     file, nodes = params.file, sorted(params.members)
     running, earlier = listening(params.members), restores(cluster)
     present = highest_revision(observed)
-    given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]  # also for the same file twice
+    # Earlier restores count, so that restoring the same file twice gives a higher revision.
+    given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]
     known = max(present, session.etcd.identity.known.revision)
     highest = max(known, file.revision if file else 0, *given)
     size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
