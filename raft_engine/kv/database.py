@@ -46,6 +46,7 @@ from raft_engine.kv.connections import (
 )
 from raft_engine.kv.extension import read_block
 from raft_engine.kv.views import Item, Remembered
+from raft_engine.kv.wal_owner import require_own_log, tag_for_commits, write_tags
 from raft_engine.kv.write_ahead_log import WriteAheadLog
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.spare_descriptors import SPARES
@@ -164,6 +165,7 @@ class Database:
                 writer.execute("COMMIT")
             self.meta = read_meta(writer, path)
             require_cluster(self.meta, cluster_id(), path)
+            require_own_log(writer, self._files, self._descriptor, path)
             writer.pragma("journal_mode", "WAL")
             writer.pragma("synchronous", "NORMAL")
             # SQLite's own checkpoints would ignore a failed sync. Without the limit, the file of
@@ -172,6 +174,7 @@ class Database:
             writer.pragma("wal_autocheckpoint", 0)
             writer.pragma("journal_size_limit", 0)
             _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get
+            self._tag = tag_for_commits(writer, self._files, has_frames=frames > 0)
             self._page_bytes: int = writer.pragma("page_size")
             self._checkpointed_bytes = 0
             """The size of the file after the last checkpoint, rounded up to whole pages."""
@@ -259,6 +262,7 @@ class Database:
         cluster_id = "" if old.format == UNCHECKED_FORMAT else old.cluster_id or self._cluster_id()
         meta = Meta(applied, old.key_count + keys, old.data_bytes + size, *window, old.format, cluster_id)
         write_meta(self._writer, meta)
+        write_tags(self._writer, self._tag, self._files, self._descriptor)
         return meta
 
     def shrink(self) -> bool:

@@ -20,7 +20,9 @@ from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, BadCommand, WireOperation, decode_command
 from raft_engine.kv.database import Pinned
 from raft_engine.kv.disk_store import newest_file
+from raft_engine.kv.wal_owner import require_own_log
 from raft_engine.kv.write_ahead_log import HEADER_BYTES
+from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.inspect.report import log_id_report
 
 Report = dict[str, Any]
@@ -90,7 +92,13 @@ def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
         StorageError: The database is damaged, or a later version wrote it.
         StorageFailed, OSError: The disk failed.
     """
-    with _readable(path) as uri, closing(Pinned(path, uri, verify=verify)) as view:
+    files = Files()
+    with (
+        open_file(files, path, write=False) as descriptor,
+        _readable(path) as uri,
+        closing(Pinned(path, uri, verify=verify)) as view,
+    ):
+        require_own_log(view.connection, files, descriptor, path)
         yield view
 
 

@@ -202,6 +202,41 @@ def test_a_large_database_is_built_with_checksums_and_shrinks(log, tmp_path):
         assert built.make_durable() < 50_000
 
 
+def crashed_copy(store, target):
+    """Copy the files of an open store, as a crash would leave them, with commits in the write-ahead log."""
+    with closing(holding(store)):
+        fill(Log(store), b"w")
+        return shutil.copytree(store._directory, target)
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_the_write_ahead_log_of_another_node_is_refused(tmp_path, is_rebuilt):
+    for name in ("ours", "theirs"):
+        if is_rebuilt and name == "theirs":  # a rejoin copies the leader's file
+            shutil.copytree(tmp_path / "ours", tmp_path / name)
+        with closing(DiskStore(tmp_path / name, write_after_s=0.001)) as store:
+            fill(Log(store))
+            crashed_copy(store, tmp_path / f"{name}-crashed")
+    ours = tmp_path / "ours-crashed"
+    with closing(DiskStore(shutil.copytree(ours, tmp_path / "intact"))) as store:
+        assert store.get(KEYS[0])[0] == b"w" * 40
+    shutil.copy(tmp_path / "theirs-crashed/state-1.db-wal", ours)
+    (ours / "state-1.db-shm").unlink()
+    assert [problem["path"] for problem in describe_state_machine(ours)[1]] == [f"{ours}/state-1.db-wal"]
+    with pytest.raises(Damaged, match="another database"):
+        DiskStore(ours)
+
+
+def test_the_first_commit_after_a_start_survives_a_crash_in_the_write_ahead_log(tmp_path):
+    with closing(DiskStore(tmp_path / "sm")) as store:
+        fill(Log(store))
+    with closing(DiskStore(tmp_path / "sm", write_after_s=0.001)) as store:
+        crashed = crashed_copy(store, tmp_path / "crashed")
+    assert describe_state_machine(crashed)[1] == []
+    with closing(DiskStore(crashed)) as store:
+        assert store.get(KEYS[0])[0] == b"w" * 40
+
+
 def test_the_database_of_another_cluster_is_refused(tmp_path):
     cluster_id = ""
     with closing(DiskStore(tmp_path / "sm", cluster_id=lambda: cluster_id)) as store:
