@@ -357,7 +357,7 @@ class Database:
                     if len(key) >= _LONG_KEY_BYTES:
                         self._check_neighbours(key)
         except (*ERRORS, OSError) as error:
-            raise_translated(error, f"reading key {key!r}", self.path)
+            raise_translated(error, f"reading key {_quoted(key)}", self.path)
         if row is None:
             return None
         value, revision, crc = row
@@ -830,7 +830,7 @@ def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) 
             return value, revision
     except TypeError:
         pass  # a field has another type than was written
-    raise Damaged(f"the item under key {key!r} is altered", path=str(path), hint=REBUILD_HINT)
+    raise Damaged(f"the item under key {_quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
 
 
 def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
@@ -857,4 +857,9 @@ def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) ->
             return Numbered(number, Remembered(key, fingerprint, _decode_result(result)))
     except (TypeError, msgspec.MsgspecError):
         pass
-    raise Damaged(f"idempotency key {key!r} is altered", path=str(path), hint=REBUILD_HINT)
+    raise Damaged(f"idempotency key {_quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
+
+
+def _quoted(key: object) -> str:
+    """Return a key in quotes, with unprintable bytes escaped."""
+    return repr(key).removeprefix("b")

@@ -368,7 +368,7 @@ def test_an_altered_value_is_noticed_when_it_is_read(open_store, tmp_path):
     store = open_store()
     [key] = [b"key17"]
     for read in (lambda: store.get(key), lambda: store.scan(b"", b"", 100), lambda: list(store.snapshot())):
-        with pytest.raises(Damaged, match=r"b'key17'.*state-1.db.*raftctl rejoin-node"):
+        with pytest.raises(Damaged, match=r"key 'key17'.*state-1.db.*raftctl rejoin-node"):
             read()
     assert store.get(b"key16") == contents(state_after(40))[b"key16"]
 
