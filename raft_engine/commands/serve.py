@@ -23,7 +23,7 @@ from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.signals import defer_hangup, had_hangup
-from raft_engine.errors import RaftError, StorageError, StorageFailed
+from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed
 
 if TYPE_CHECKING:
     from raft_engine.node_config import NodeConfig
@@ -86,6 +86,7 @@ def _serve(options: argparse.Namespace) -> int:
     import uvloop
 
     from raft_engine.commands.addresses import check_apart
+    from raft_engine.storage.recovery_hints import for_node, with_hint
 
     config = load(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
@@ -93,7 +94,10 @@ def _serve(options: argparse.Namespace) -> int:
     allow_open_files()
     log_to_stderr(options.log_level, options.log_format)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        has_failed = runner.run(_run_node(config, options))
+        try:
+            has_failed = runner.run(_run_node(config, options))
+        except Damaged as error:
+            raise with_hint(error, for_node(error.hint, config.node_id)) from error
     defer_hangup()  # the event loop has removed its handlers, and the log may still be written
     return ENGINE_FAILED if has_failed else DONE
 

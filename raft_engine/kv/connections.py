@@ -19,11 +19,12 @@ import apsw.sqlite_extra
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.extension import load_extension
 from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE
+from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.hints import Hint, run
 
 REBUILD_HINT: Final = Hint(
     run("rebuild the node from the others", "raftctl rejoin-node NODE"),
-    run("if the node does not start, first", "raft-engine serve --stopped"),
+    run("if the node does not start, first", SERVE_STOPPED),
     "for a single voter, raft-engine inspect shows the steps",
 )
 WHEEL_HINT: Final = "install APSW from its wheel: pip install --force-reinstall --only-binary apsw apsw"

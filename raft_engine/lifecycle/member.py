@@ -21,7 +21,7 @@ import msgspec
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
 from raft_engine.config import Config
-from raft_engine.errors import RaftError
+from raft_engine.errors import Damaged, RaftError
 from raft_engine.lifecycle import bootstrap
 from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
@@ -37,6 +37,7 @@ from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import DirectoryGoneError, Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.recovery_hints import for_stopped_engine, with_hint
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.credentials import NodeTls
@@ -148,6 +149,8 @@ class Member:
         self._boots.is_unconfirmed = lambda: self._copy.is_unconfirmed
         self._boots.on_refused = lambda _peer, why: self._fence(why)
         self._replaced = ReplacedClusters(data_dir, self._run, self._supersede)
+        self._cannot_start: tuple[Alarm, ...] = ()
+        """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._is_closing = False
         self._is_boot_named = False
         self._cluster_ids: dict[NodeId, str] = {}
@@ -171,7 +174,7 @@ class Member:
         alarms = (self._first.alarm,) if waits and self._first.alarm is not None else ()
         if bootstrap.waits_to_join(self.identity):
             alarms = (self._not_added(),)
-        return (*alarms, *self._replaced.alarms(), *self._copy.alarms())
+        return (*alarms, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
 
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
@@ -203,6 +206,7 @@ class Member:
             NewerFormat: A later version wrote the data.
             StorageFailed: The disk failed.
         """
+        await asyncio.to_thread(self.data_dir.check_vote)
         stored = await asyncio.to_thread(self.data_dir.stored_hard_state)
         self.last_metrics = RaftMetrics(
             self.me, ServerState.SHUTDOWN, stored.vote.term, stored.vote, recovery=stored.recovery
@@ -229,6 +233,7 @@ class Member:
             await asyncio.to_thread(self.data_dir.check_in_place)
             await asyncio.to_thread(self.data_dir.check_barrier, recover_until)
             retired_to = await asyncio.to_thread(self.data_dir.wipe, recover_until, reason)
+            self._cannot_start = ()
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(
                 self.last_metrics,
@@ -249,6 +254,7 @@ class Member:
             assert self.raft is None, "only a stopped engine's data can be restored"
             await asyncio.to_thread(self.data_dir.check_in_place)
             aside = await asyncio.to_thread(self.data_dir.restore_retired, retired)
+            self._cannot_start = ()
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
         return aside
@@ -317,12 +323,27 @@ class Member:
         if self.raft is not None:
             return
         was_open = await self._stopped.close()
+        self._cannot_start = ()
         try:
             await self._start_engine()
-        except RaftError:
+        except RaftError as error:
             if was_open:
                 await self._stopped.open()
+            if self.last_metrics is not None and isinstance(error, Damaged):  # the process outlives this failure
+                self._report_damaged_start(error)
             raise
+
+    def _report_damaged_start(self, error: Damaged) -> None:
+        """Raise the alarm `cannot_start`, if only a rebuild repairs this damage.
+
+        Raises:
+            Damaged: The same error, with the hint of the alarm.
+        """
+        node_id = self.me.node_id
+        if (hint := for_stopped_engine(error.hint, node_id, self.data_dir.path)) is not None:
+            detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
+            self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
+            raise with_hint(error, hint) from error
 
     async def _start_engine(self) -> None:
         if not self._is_boot_named:
@@ -393,8 +414,14 @@ class Member:
 
     def _open_stores(self) -> None:
         self.data_dir.check_in_place()
-        self.data_dir.open_stores()
         try:
+            self.data_dir.open_stores()
+        except Damaged:
+            self.data_dir.check_vote()  # a wrong vote makes an intact log look foreign
+            raise
+        try:
+            self.data_dir.check_vote()
+            self.data_dir.log.sign_votes(self.identity.incarnation)
             self.data_dir.ensure_first_entry()
         except BaseException:
             self.data_dir.close_stores()

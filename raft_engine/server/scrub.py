@@ -18,6 +18,8 @@ Each node that has read asks the voters, and judges only itself. A mark of `raft
 begins a round as well. The question is part of the request for a member's status, so an earlier
 release answers with its status, and counts as not comparable.
 
+Each round also checks that no log segment was removed or cut short.
+
 Rounds take a fixed small share of the time, so a small state is compared often. The time and the
 duration of the last clean read are kept in a file, so a restart does not postpone the next round.
 Source: etcd's periodic corruption check; CockroachDB's consistency checker; ZFS `scrub`.
@@ -38,7 +40,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.raft import Raft
-from raft_engine.errors import RaftError
+from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.member import OlderMemberError
@@ -105,6 +107,7 @@ class Scrub:
         self.last: Comparison | None = None
         self._raft = raft
         self._store = store
+        self._data_dir = data_dir
         self._stamp = data_dir.state_machine_path / SCRUB_FILE
         self._ask = ask
         self._interval_s = interval_s
@@ -248,6 +251,7 @@ class Scrub:
         index = digest.log_id.index
         if may_repeat:
             await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
+        await self._check_log()
         await _until_over(digest)
         answers: Mapping[NodeId, DigestAnswer | None] = {}
         if not digest.value.cancelled() and (error := digest.value.exception()) is not None:
@@ -260,6 +264,15 @@ class Scrub:
         is_missed = may_repeat and has_grown and any(answer is not None and answer.has_passed for answer in answers.values())
         self._failed_rounds += self.damage.note.is_copy and not is_missed
         self._continue_with(self._begin_after(0 if is_missed else self._pause_s(), needs_mark=is_missed))
+
+    async def _check_log(self) -> None:
+        """Stop the engine if a log segment was removed or cut short, as a read of that segment would."""
+        try:
+            await asyncio.to_thread(self._data_dir.check_log_files)
+        except Damaged as error:
+            self._raft.fail(error)
+        except RaftError:
+            return  # the whole directory is gone, which `Member` reports
 
     def _report(self, error: BaseException) -> None:
         self._store.known_damage.record_error(error)

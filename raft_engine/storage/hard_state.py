@@ -45,13 +45,24 @@ class _Kept(HardState, frozen=True):
     retired: str = ""
 
 
+class _Owned(_Kept, frozen=True):
+    """The content of a file that names its owner."""
+
+    owner: str = ""
+
+
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(HardState)
 _generations_decoder = msgspec.msgpack.Decoder(Generations)
+_owner_decoder = msgspec.msgpack.Decoder(_Owned)
 
 
 class HardStateFile:
-    """The hard state of one data directory."""
+    """The hard state of one data directory.
+
+    Attributes:
+        owner: The incarnation that `save` stores with the vote, or "" for none.
+    """
 
     def __init__(self, directory: Path, files: Files) -> None:
         """Open the file. A missing file is created with the default hard state.
@@ -63,7 +74,7 @@ class HardStateFile:
         self._path = directory / FILE_NAME
         self._slots = TwoSlots(files, self._path, HARD_STATE_MAGIC, _encoder.encode(HardState()), NEW_INCARNATION_HINT)
         try:
-            self.value, self.generations = _decode(self._slots.value, self._path)
+            self.value, self.generations, self.owner = _decode(self._slots.value, self._path)
         except Damaged:
             self._slots.close()
             raise
@@ -81,7 +92,8 @@ class HardStateFile:
         stored = stored or self.generations
         if hard_state.recovery is None and stored.retired:
             stored = Generations(stored.generation)
-        self._slots.write(_encoder.encode(_Kept(**asdict(_bounded(hard_state)), **asdict(stored))))
+        fields = asdict(_bounded(hard_state)) | asdict(stored)
+        self._slots.write(_encoder.encode(_Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)))
         self.value, self.generations = hard_state, stored
 
     def forbid_restore(self, last: LogIndex) -> None:
@@ -123,15 +135,26 @@ def read_generations(directory: Path, files: Files) -> Generations:
     return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[1]
 
 
+def read_owner(directory: Path, files: Files) -> str:
+    """Return the incarnation that stored the vote, or "" if the file names none.
+
+    Raises:
+        Damaged: The stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
+    """
+    return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[2]
+
+
 def _read(path: Path, files: Files) -> tuple[bytes, bool]:
     with open_file(files, path, write=False) as descriptor:
         slots = read_slots(files, descriptor, HARD_STATE_MAGIC, str(path))
     return newest_slot(slots, str(path), NEW_INCARNATION_HINT).value, None not in slots
 
 
-def _decode(value: bytes, path: Path) -> tuple[HardState, Generations]:
+def _decode(value: bytes, path: Path) -> tuple[HardState, Generations, str]:
     try:
-        return _decoder.decode(value), _generations_decoder.decode(value)
+        return _decoder.decode(value), _generations_decoder.decode(value), _owner_decoder.decode(value).owner
     except UNREADABLE as error:
         raise Damaged(
             f"the hard state (term and vote) cannot be read: {error}", path=str(path), hint=NEW_INCARNATION_HINT

@@ -7,15 +7,20 @@ Described in docs/rejoin.md.
 
 from __future__ import annotations
 
+from itertools import takewhile
+from pathlib import Path
 from typing import Final
 
-from raft_engine.types.hints import Hint, run
+from raft_engine.errors import Damaged
+from raft_engine.types.hints import Hint, HintStep, run, steps_of
 
+SERVE_STOPPED: Final = "raft-engine serve --stopped --config node.toml"
+_REJOIN: Final = ("raftctl", "rejoin-node", "NODE")
 _OTHER_WAYS: Final = Hint(
     "or restore the whole directory as it was when the node stopped", run("if a majority is lost", "raftctl recover plan")
 )
 REBUILD_NODE_HINT: Final = Hint(
-    run("the node's vote is kept, so it can be rebuilt from the others: start it with", "raft-engine serve --stopped"),
+    run("the node's vote is kept, so it can be rebuilt from the others: start it with", SERVE_STOPPED),
     run("then", "raftctl rejoin-node NODE"),
     _OTHER_WAYS,
 )
@@ -24,3 +29,31 @@ NEW_INCARNATION_HINT: Final = Hint(
     run("then", "raftctl rejoin-node NODE --blank"),
     _OTHER_WAYS,
 )
+
+
+def with_hint(error: Damaged, hint: str) -> Damaged:
+    """Return the same error with another hint."""
+    return Damaged(error.message, path=error.path, offset=error.offset, hint=hint, record=error.record)
+
+
+def for_node(hint: str, node_id: int) -> Hint:
+    """Return the hint with this id in place of the placeholder `NODE`."""
+    filled = {"NODE": str(node_id)}
+    return Hint(*(HintStep(step.text, tuple(filled.get(word, word) for word in step.command)) for step in steps_of(hint)))
+
+
+def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
+    """Return the hint of a failed start for a node whose process already runs. Return None if the
+    hint advises no rebuild.
+    """
+    steps = steps_of(hint)
+    if hint == NEW_INCARNATION_HINT:
+        return for_node(hint, node_id)
+    if steps and all(step.command != _REJOIN for step in steps):
+        return None
+    return Hint(
+        *takewhile(lambda step: not step.command, steps),
+        run("rebuild this node from the others", "raftctl rejoin-node", node_id),
+        run("if the cluster has fewer than three voters, follow the steps of", "raft-engine inspect", directory),
+        run("if you have repaired its files", "raftctl member start", node_id),
+    )

@@ -108,7 +108,7 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
-        elif status.stopped:
+        elif status.stopped and not status.cannot_start:  # the rule `alarms` has the fix that works
             fix = Advice(Command("member start", status.node_id).automatic())
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence="its engine is stopped", fix=fix)
 
@@ -198,6 +198,8 @@ def _is_new_incarnation(facts: DoctorInput, node: int | None) -> bool:
 
 def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
+        if status.cannot_start:
+            continue
         if status.recovering is not None:
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
@@ -387,7 +389,7 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     ):
         return for_older_copy(facts.now, node)
     rebuild = Command("rejoin-node", node)
-    if alarm.code == "state_damaged":
+    if alarm.code in {"state_damaged", "cannot_start"}:
         return alarm.advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
     return alarm.advice
 

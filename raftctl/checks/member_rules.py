@@ -183,7 +183,7 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
         found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
         hint = hint or Advice("unless another rejoin is in progress", Command("allow-next-revert", to=target, no_allow=True))
     status = observed.status(target)
-    if status is not None and status.recovering is not None:
+    if status is not None and status.recovering is not None and not status.cannot_start:
         found.append(f"node {target} is recovering up to {status.recovering.until}")
         hint = hint or Advice(
             "to wait for the node to recover by itself",

@@ -294,6 +294,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return any(alarm.code == "state_damaged" for alarm in self.alarms)
 
     @property
+    def cannot_start(self) -> bool:
+        """Whether the last start of the node's engine failed because its files are damaged."""
+        return any(alarm.code == "cannot_start" for alarm in self.alarms)
+
+    @property
     def fitness(self) -> int:
         """How well the node could lead, in the order of the engine's `Fitness`: a lower number is better."""
         return 3 if self.out_of_service else 2 if self.is_damaged else int(not self.runtime_config.enable_elect)

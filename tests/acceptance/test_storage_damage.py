@@ -36,9 +36,12 @@ def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_nam
     refused = cluster.raft_engine("serve", "--config", node.config, code=4)
     assert "Traceback" not in refused.stderr
     assert min((node.data / "log").glob("*.seg")).name in refused.stderr
-    assert "raft-engine serve --stopped" in refused.stderr
+    assert f"serve --stopped --config node.toml; then: raftctl rejoin-node {node.node_id};" in refused.stderr
     node.start("--stopped")
     assert node.status()["state"] == "shutdown"
+    cluster.raftctl("member", "start", str(node.node_id), "--yes", code=10)
+    fixes = [one["fix"] for one in cluster.raftctl("doctor", "-o", "json", code=10).document["data"]["findings"]]
+    assert any(f"rejoin-node {node.node_id}" in (fix or "") for fix in fixes)
     with Load(cluster, "while/") as load:
         load.more(10)
         cluster.raftctl("rejoin-node", str(node.node_id), "--yes", "--confirm", cluster.name)

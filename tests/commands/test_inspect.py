@@ -23,7 +23,7 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership, NodeAddress, encode_membership
 from tests.commands.directories import ENTRIES, LAST, contents, damage, entry, first_segment
 from tests.storage.data_dirs import BARRIER as LATER
-from tests.storage.data_dirs import open_dir, remove
+from tests.storage.data_dirs import VOTED, open_dir, remove
 
 
 def inspected(capsys, directory, *options: str, code: int = 0) -> dict:
@@ -55,6 +55,7 @@ def test_people_see_everything_on_one_screen(directory, capsys):
 
 def test_a_node_that_got_its_log_from_a_leader_is_not_blank(tmp_path, capsys):
     joined = open_dir(tmp_path / "joined")
+    joined.log.save_hard_state(VOTED)
     write(joined.log, [entry(1, b"", EntryKind.BLANK)])
     joined.mark_log_created()
     joined.close()

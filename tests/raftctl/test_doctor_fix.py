@@ -169,3 +169,15 @@ def test_a_fix_that_leaves_its_finding_is_not_repeated(cluster, raftctl):
 @pytest.mark.parametrize("option", ["--all-contexts", "--override others-healthy", "--rebuild-interval soon"])
 def test_what_it_cannot_honour_is_refused(cluster, raftctl, option):
     raftctl(f"doctor --fix {option}", code=2)
+
+
+@pytest.mark.parametrize("is_recovering", [False, True])
+def test_a_node_that_cannot_start_is_rebuilt_instead_of_started(cluster, raftctl, is_recovering):
+    cluster._stop_raft(3, {})
+    cluster.damage(3, "cannot_start")
+    if is_recovering:
+        cluster.nodes[3]["recovering"] = {"until": cluster.nodes[3]["last_log"], "reason": "wiped"}
+    findings = raftctl("doctor -o json", code=10).data["findings"]
+    assert [one["rule"] for one in findings if one["node"] == 3] == ["alarms"]
+    assert commands(raftctl(FIX)) == ["rejoin-node 3"]
+    assert cluster.state_of(3) == WELL

@@ -17,7 +17,7 @@ from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_dat
 from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
 from tests.messages import mentions
-from tests.storage.data_dirs import BARRIER, open_dir, remove, used
+from tests.storage.data_dirs import BARRIER, VOTED, open_dir, remove, used
 from tests.storage.logs import overwrite
 
 
@@ -308,6 +308,7 @@ def test_a_directory_that_is_not_one_is_known_as_such(tmp_path):
 
 def test_a_write_cut_short_is_a_note_and_a_bad_copy_too(tmp_path):
     directory = open_dir(tmp_path / "n1")
+    directory.log.save_hard_state(VOTED)
     write(directory.log, blanks(1, 3))
     directory.log.append(blanks(4, 4))
     directory.close()
@@ -334,6 +335,7 @@ def test_an_interrupted_wipe_and_foreign_files_are_notes(directory):
 
 def test_a_log_behind_the_snapshot_is_a_note(tmp_path):
     directory = open_dir(tmp_path / "n1")
+    directory.log.save_hard_state(VOTED)
     write(directory.log, blanks(1, 3))
     directory.snapshots.build(log_id(2, 9), stored(1, 1, 1), [b"state"])
     directory.close()
@@ -385,6 +387,7 @@ def test_damage_stays_damage_while_the_log_is_written(directory, segment, monkey
 def long_log(tmp_path):
     """A log of three segments, the first two of them sealed."""
     directory = open_dir(tmp_path / "n1")
+    directory.log.save_hard_state(VOTED)
     index = 1
     while len(list((tmp_path / "n1" / "log").glob("*.seg"))) < 3:
         write(directory.log, blanks(index, index + 9))

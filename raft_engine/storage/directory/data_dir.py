@@ -46,6 +46,7 @@ from raft_engine.storage.log.checks import MARKS_NAME, segment_paths
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SEGMENT_BYTES, SegmentLog
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.storage.vote_check import check_vote
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
@@ -324,7 +325,9 @@ class DataDir:
 
         Raises:
             WouldLose: The log holds a later entry, so acknowledged entries might be lost.
+            Damaged: The vote is lost, so a wipe cannot keep it.
         """
+        self.check_vote()
         check_barrier(self.path, recover_until, self._files)
 
     def wipe(self, recover_until: LogId, reason: str) -> str:
@@ -372,6 +375,29 @@ class DataDir:
         """
         with disk_errors("reading the hard state", self.path):
             return read_hard_state(self.path, self._files)[0]
+
+    def check_vote(self) -> None:
+        """Check that the hard state on disk is this node's current one, also while the stores are closed.
+
+        Raises:
+            Damaged: The vote is lost.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
+        """
+        last = None if self._log is None else self._log.state().last
+        with disk_errors("reading the hard state", self.path):
+            check_vote(self.path, self._identity.incarnation, self._files, last)
+
+    def check_log_files(self) -> None:
+        """Check that no segment of the open log was removed or cut short. May be called in any thread.
+
+        Raises:
+            Damaged: Entries are missing.
+            StorageFailed: The whole directory is gone.
+        """
+        if (log := self._log) is not None:
+            self.check_in_place()
+            log.check_files()
 
     def check_in_place(self) -> None:
         """Check that the path still leads to the opened directory: open files remain writable after

@@ -68,6 +68,7 @@ from raft_engine.storage.snapshot_files import (
     received_path,
 )
 from raft_engine.storage.snapshot_format import check_snapshot
+from raft_engine.storage.vote_check import check_vote
 from raft_engine.types.ids import LogIndex, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import Membership, StoredMembership
@@ -314,7 +315,7 @@ class _Inspection:
         self._logged = outline.memberships
         self._inspect(Part.LOG, directory, partial(self._noted_damage, directory, paths))
         if self._knows_vote:
-            self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
+            self._check_belongs_to_vote(directory)
         return {
             "purged": log_id_report(marks.purged),
             "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
@@ -326,6 +327,15 @@ class _Inspection:
             ],
             "segments": segments,
         }
+
+    def _check_belongs_to_vote(self, directory: Path) -> None:
+        """Check the vote first, because a wrong vote makes an intact log look foreign."""
+        known = len(self.problems)
+        if (identity := self.found_identity) is not None:
+            check = partial(check_vote, self._path, identity.incarnation, self._files)
+            self._inspect(Part.HARD_STATE, self._path / HARD_STATE_NAME, check)
+        if len(self.problems) == known:
+            self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
 
     def snapshots(self) -> list[Report]:
         directory = self._path / SNAPSHOT_DIRECTORY

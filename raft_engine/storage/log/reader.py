@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.errors import Damaged, StorageError
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, open_file, storage_failed
 from raft_engine.storage.log.checks import LOST_HINT, Marks, load_segment
 from raft_engine.storage.log.damage_note import note_damage
 from raft_engine.storage.log.index import SegmentIndex, read_table, write_index
@@ -96,6 +96,27 @@ class SegmentReader:
                 note_damage(self._directory, error, self._files)
                 raise
 
+    def check_files(self) -> None:
+        """Check that every segment still exists, and read each segment that has become shorter.
+
+        Raises:
+            Damaged: Entries are missing.
+        """
+        with self.lock:
+            changes = self._changes
+            written = [(segment, segment.last_index) for segment in self._segments]
+        for segment, last_index in written:
+            try:
+                self._check_file(segment, last_index)
+            except Damaged as error:
+                with self.lock:
+                    if self._changes != changes:
+                        return  # the writer has removed entries meanwhile
+                note_damage(self._directory, error, self._files)
+                raise
+            except OSError:
+                continue  # such an error proves no loss: the process may merely lack a file descriptor
+
     # --- for the writer ---------------------------------------------------------------------------
 
     def add(self, segment: Segment) -> None:
@@ -132,6 +153,18 @@ class SegmentReader:
             self._tables.pop(segment, None)
 
     # --- helpers ----------------------------------------------------------------------------------
+
+    def _check_file(self, segment: Segment, last_index: int) -> None:
+        path = segment.path
+        try:
+            with open_file(self._files, path, write=False) as descriptor:
+                if self._files.size(descriptor) >= segment.size:
+                    return
+            found = load_segment(self._files.read_whole(path), path, None, Marks(), is_newest=True)[1].last.index
+        except FileNotFoundError:
+            raise Damaged("this log segment was removed", path=str(path), hint=LOST_HINT) from None
+        if found < last_index:
+            raise Damaged(f"entry {found + 1}: the log segment was cut short", path=str(path), hint=LOST_HINT)
 
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
         """Return the entries, or None if entries were removed from the log meanwhile."""

@@ -202,6 +202,14 @@ class SegmentLog:
         """
         self._reader.verify()
 
+    def check_files(self) -> None:
+        """Check that no segment was removed or cut short. May be called in any thread at any time.
+
+        Raises:
+            Damaged: Entries are missing.
+        """
+        self._reader.check_files()
+
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
         """Run `verify` in a thread, and call `on_failure` if something is damaged."""
         if self._prepare_ahead:
@@ -297,6 +305,10 @@ class SegmentLog:
     @_fail_stop
     def reset(self, upto: LogId) -> None:
         self._reset(upto)
+
+    def sign_votes(self, incarnation: str) -> None:
+        """Store this owner with every later hard state."""
+        self._hard_state.owner = incarnation
 
     @_fail_stop
     def save_hard_state(self, hard_state: HardState) -> None:

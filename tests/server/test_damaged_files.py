@@ -1,0 +1,117 @@
+"""What a node does about a damaged log or a wrong vote: lifecycle/member.py, storage/vote_check.py, server/scrub.py."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+
+import pytest
+
+from raft_engine.errors import Damaged
+from raft_engine.node_config import load_node_config
+from raft_engine.server.key_value_host import KeyValueHost
+from raft_engine.server.node import Node
+from raft_engine.storage.inspect.report import describe
+from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
+from raft_engine.types.log_id import LogId
+from raft_engine.types.metrics import ServerState
+from tests.server.node_files import Files, running
+
+BARRIER = LogId(99, 1, 99)
+
+
+@pytest.fixture
+def files(tmp_path) -> Files:
+    return Files(tmp_path, bootstrap=True)
+
+
+async def write(node: Node) -> None:
+    await node.member.settled()
+    await node.raft.wait().state(ServerState.LEADER)
+    for _ in range(5):
+        await node.raft.barrier()
+
+
+async def run_once(files: Files) -> None:
+    async with running(files, 1) as (node,):
+        await write(node)
+
+
+async def open_node(files: Files, *, starts_engine: bool) -> Node:
+    return await Node.open(load_node_config(files.path(1)), KeyValueHost(), starts_engine=starts_engine)
+
+
+def segment_of(files: Files):
+    [segment] = (files.directory(1) / "log").glob("*.seg")
+    return segment
+
+
+async def test_a_failed_start_raises_an_alarm_with_the_rebuild_until_the_node_is_wiped(files):
+    await run_once(files)
+    os.truncate(segment_of(files), 200)
+    node = await open_node(files, starts_engine=False)
+    try:
+        with pytest.raises(Damaged) as refusal:
+            await node.start_raft()
+        [alarm] = node.alarms
+        assert (alarm.code, alarm.hint) == ("cannot_start", refusal.value.hint)
+        assert next(step.command for step in alarm.hint_steps if step.command) == ("raftctl", "rejoin-node", "1")
+        assert "--stopped" not in alarm.hint
+        await node.wipe(BARRIER, "its log is damaged")
+        assert node.alarms == ()
+    finally:
+        await node.close()
+
+
+@pytest.mark.parametrize("is_foreign", [False, True], ids=["outdated", "foreign"])
+async def test_a_wrong_vote_is_blamed_and_never_kept(files, is_foreign):
+    vote = files.directory(1) / "hard_state"
+    await run_once(files)
+    if is_foreign:  # this vote is later than the next log, and names a generation that the next log lacks
+        async with running(files, 1) as (node,):
+            await write(node)
+            await node.stop_raft()
+            await node.wipe(BARRIER, "for a test")
+    wrong = vote.read_bytes()
+    if is_foreign:
+        shutil.rmtree(files.directory(1))
+    async with running(files, 1) as (node,):
+        await write(node)
+        await node.stop_raft()
+        vote.write_bytes(wrong)
+        with pytest.raises(Damaged, match="another data directory" if is_foreign else "outdated"):
+            await node.wipe(BARRIER, "would keep the vote")
+        with pytest.raises(Damaged):
+            await node.start_raft()
+        [alarm] = node.alarms
+        assert ("raftctl", "rejoin-node", "1", "--blank") in [step.command for step in alarm.hint_steps]
+    assert [problem["kind"] for problem in describe(files.directory(1))["problems"]] == ["lost_vote"]
+    for starts_engine in (True, False):
+        with pytest.raises(Damaged) as refusal:
+            await open_node(files, starts_engine=starts_engine)
+        assert (refusal.value.path, refusal.value.hint) == (str(vote), NEW_INCARNATION_HINT)
+
+
+@pytest.mark.parametrize("damage", ["cut", "cut and extended", "removed"])
+async def test_a_scrub_stops_a_node_whose_log_has_lost_entries(files, damage):
+    async with running(files, 1) as (node,):
+        await write(node)
+        raft, segment = node.raft, segment_of(files)
+        if damage == "removed":
+            segment.unlink()
+        else:
+            os.truncate(segment, 200)
+        if damage == "cut and extended":
+            await raft.barrier()
+        await node.scrub.answer(node.store.last_applied.index)
+        async with asyncio.timeout(120):
+            await raft.wait_over()
+        assert segment.name in raft.fatal
+
+
+async def test_a_cut_after_the_last_entry_is_no_damage(files):
+    async with running(files, 1) as (node,):
+        await write(node)
+        os.truncate(segment_of(files), 100_000)
+        node.data_dir.check_log_files()
