@@ -100,7 +100,8 @@ def test_the_present_digest_names_the_state_it_is_of():
 def test_many_requests_for_the_present_digest_share_one_view():
     log = Log()
     log.put(b"k")
-    assert log.store.digest_view() is log.store.digest_view()
+    with log.store._digests._changed:  # the first digest cannot finish meanwhile
+        assert log.store.digest_view() is log.store.digest_view()
 
 
 def test_views_of_digests_are_released():
