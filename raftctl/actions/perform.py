@@ -200,11 +200,10 @@ def _do(session: Session, actions: Sequence[Action], results: list[ActionReply])
     if waiting:
         with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
             _see(session, waiting, results, bar)
-    # The node's message does not mention the snapshot that was taken first.
-    if refused is not None and first and refused.code == "precondition_failed":
-        message = (
-            "the snapshot was taken, but the rest was refused, because the leader or the term has changed since the plan"
-        )
+    # The node says that nothing was changed, because it does not know of the earlier requests.
+    if refused is not None and (first or results) and refused.code == "precondition_failed":
+        done = "a part of the plan was carried out" if results else "the snapshot was taken"
+        message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
         raise CtlError(refused.code, message, hint="repeat the command", status=refused.status) from refused
     if refused is not None:
         raise refused

@@ -416,6 +416,14 @@ def test_only_voters_count_for_the_quorum_of_a_heartbeat(cluster, raftctl, clock
     raftctl("heartbeat --timeout 9s", code=code)
 
 
+def test_a_purge_that_one_node_has_done_does_not_say_that_nothing_was_changed(cluster, raftctl):
+    refusal = problem(412, "precondition_failed", "term is 3, not 2; nothing was changed")
+    cluster.answers("/v1/trigger/purge-log", refusal, node=2)
+    ran = raftctl("purge-log --upto 40 --all --yes", code=6)
+    assert "node 1" in ran.out
+    assert "nothing was changed" not in " ".join(ran.err.split())
+
+
 def test_a_purge_that_is_refused_after_its_snapshot_does_not_deny_the_snapshot(cluster, raftctl):
     cluster.answers("/v1/trigger/purge-log", problem(412, "precondition_failed", "term is 3, not 2; nothing was changed"))
     message = raftctl("purge-log --upto 70 --snapshot --yes -o json", code=6).error["message"]
