@@ -72,7 +72,8 @@ class Operator:
             if (found := re.search(words, advice)) and act(self, node, found):
                 self.world.note(f"  the operator follows: {advice}")
                 return True
-        for options, text in () if NOT_YET in advice else _COMMAND.findall(advice):
+        possible = advice.partition("; to roll it back: ")[2] if NOT_YET in advice else advice
+        for options, text in _COMMAND.findall(possible):
             line = f"{_PROSE.sub('', text)} {options}".rstrip()
             state = (line, self.world.illness(), self.world.disturbances, len(self.world.engines()))
             if line.startswith((*_ONLY_LOOKS, "recover plan")) or re.search(r"\b[A-Z]+\b", line) or state in self._tried:

@@ -151,7 +151,8 @@ def _judge_output(world, command):
         world.fail("secret", f"{command} prints a token")
     if command.code == 14 and command.name != "backup verify" and "damaged.raftbackup" not in str(command):
         world.fail("untrue", f"{command} reports damage, and there is none")
-    advice = "\n".join(_ADVICE_FIELD.findall(text)) if command.option("-o") in {"json", "jsonl"} else text
+    prose = command.err.text if command.name.startswith("kv ") else text  # a stored value is no advice
+    advice = "\n".join(_ADVICE_FIELD.findall(text)) if command.option("-o") in {"json", "jsonl"} else prose
     is_aimed = (command.has("-e") or command.has("-c")) and reaches_cluster(command.path) and command.name != "history"
     if is_aimed and (found := _UNAIMED.search(advice)):
         world.fail("bad advice", f"{command} recommends {found[0]} for the current context")
