@@ -22,7 +22,7 @@ import random
 import signal
 import tracemalloc
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from types import FrameType
 from typing import Final
@@ -129,10 +129,9 @@ def _try(target: Target, number: int) -> bool:
     """Return whether the decoder accepted the input."""
     data = input_of(target, number)
     try:
-        if number % _TRACED_EVERY:
-            target.read(data)
-        else:
-            _read_traced(target, number, data)
+        if number % _TRACED_EVERY == 0:
+            _check_memory(target, number, data)
+        target.read(data)
     except target.errors:
         return False
     except FuzzFailure:
@@ -142,15 +141,23 @@ def _try(target: Target, number: int) -> bool:
     return True
 
 
-def _read_traced(target: Target, number: int, data: bytes) -> None:
+def _check_memory(target: Target, number: int, data: bytes) -> None:
+    """Check the memory that the decoder takes. An excess counts only if it repeats, because the
+    interpreter's own tables, such as that of interned strings, can grow during any call.
+    """
+    limit = _MEMORY_BASE + _MEMORY_PER_BYTE * len(data)
+    if _peak_memory(target, data) > limit and (peak := _peak_memory(target, data)) > limit:
+        raise _failure(target, number, f"{peak} bytes of memory were taken for {len(data)} bytes of input")
+
+
+def _peak_memory(target: Target, data: bytes) -> int:
     tracemalloc.start()
     try:
-        target.read(data)
+        with suppress(*target.errors):
+            target.read(data)
+        return tracemalloc.get_traced_memory()[1]
     finally:
-        _current, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
-        if peak > _MEMORY_BASE + _MEMORY_PER_BYTE * len(data):
-            raise _failure(target, number, f"{peak} bytes of memory were taken for {len(data)} bytes of input")
 
 
 @contextmanager

@@ -87,6 +87,11 @@ def test_memory_allocated_by_an_unchecked_length_is_found():
         fuzz(target(lambda data: bytes(50_000_000)), 0, 100)
 
 
+def test_memory_that_is_taken_only_once_is_not_blamed_on_the_decoder():
+    sizes = [50_000_000]
+    assert fuzz(target(lambda data: bytes(sizes.pop() if sizes else 0)), 0, 100) == 100
+
+
 def test_a_decoder_that_never_ends_is_stopped(monkeypatch):
     monkeypatch.setattr(harness, "BATCH_S_MAX", 0.2)
 
