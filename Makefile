@@ -79,11 +79,11 @@ $(SITE_TOOLS): $(TOOLS)
 demo: $(PROGRAMS) ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
 	@$(BIN)/python scripts/demo.py
 
-test: $(TOOLS) ## The tests, on the plain source, in about five minutes; what explores every case is left to test-all
+test: $(TOOLS) ## The tests, on the plain source, in five to ten minutes; what explores every case is left to test-all
 	@$(IN_SANDBOX) $(TEST) -m "not exhaustive"
 	@rm -rf $(SANDBOX)
 
-test-all: test test-rest ## Every test and campaign that a change must pass: about half an hour
+test-all: test test-rest ## Every test and campaign that a change must pass: about an hour
 
 test-rest: $(TOOLS) ## What test-all adds to test: every case, the campaigns, and real processes on the compiled build
 	@sh scripts/install_etcd.sh
@@ -106,7 +106,7 @@ quick: $(TOOLS) ## The tests that start no cluster of processes
 	@rm -rf $(SANDBOX)
 
 acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
-	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder tests/acceptance
+	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder -m "$(MARKS)" tests/acceptance
 	@rm -rf $(SANDBOX)
 
 verify: $(SITE_TOOLS) ## Style, types, layers, generated files, and a strict build of the site into build/site; changes no source

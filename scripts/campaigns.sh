@@ -63,6 +63,8 @@ fi
 mkdir -p .demo
 export MARKS="exhaustive or hypothesis"
 side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
+# Of the tests with real processes that `make test` has run, only the essential ones are repeated.
+MARKS="exhaustive or essential"
 # Real processes leave the processors idle most, so the longer campaigns run beside them.
 # `-o compiled` leaves the copy alone while it is in use.
 side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice simulate-operator COMMANDS=2000 FIRST=1 JOBS=1 $traces BUILD=$build"
