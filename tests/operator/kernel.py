@@ -438,6 +438,7 @@ def install():
     assert not {"raftctl", "raft_engine"} & sys.modules.keys(), "the product has taken the real ones already"
     assert concurrent.futures.thread  # loaded before, as it registers a real lock for forks
     threading._active[0] = threading.main_thread()  # where a forked process looks for it
+    threading.main_thread()._after_fork = lambda **_: None  # from Python 3.13 on, it checks the real thread's id
     threading.Thread, threading.Timer, threading.local = Thread, Timer, Local
     threading.Lock = threading._allocate_lock = Lock
     threading.RLock = RLock
