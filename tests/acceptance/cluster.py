@@ -42,6 +42,8 @@ QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartb
 """For tests in which leaders die: they have to be ready for one more election at any time."""
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}
 """For tests in between: they wait for a leader to give up, and rely on one before."""
+READ_AGAIN = {421, 503, 504}
+"""The statuses of a read without a leader. A read that waits while the leader changes gets 421."""
 LAST_LINES = 30
 """Of each log and each output, in the report of a test that failed."""
 LAST_RUNS = 6
@@ -309,7 +311,7 @@ class Node:
 
         def found() -> httpx.Response | None:
             reply = self.get(key)
-            return reply if reply.status_code not in {503, 504} else None
+            return reply if reply.status_code not in READ_AGAIN else None
 
         reply = wait_until(found, f"node {self.node_id} reads {key}")
         assert reply.status_code in {200, 404}, reply.text
@@ -399,14 +401,14 @@ raft = "{node.raft_address}"
         self.init(advertised or self.members)
         self.settled()
 
-    def init(self, members: Json) -> None:
-        """Form the cluster; asked again while a member is too busy to answer in time, though it may
-        have heard.
+    def init(self, members: Json, at: int = 1) -> None:
+        """Form the cluster at a node; asked again while a member is too busy to answer in time, though
+        it may have heard.
         """
         answers: list[str] = []
 
         def initialised() -> bool:
-            reply = self[1].post("/v1/init", {"members": members}, wait="0")
+            reply = self[at].post("/v1/init", {"members": members}, wait="0")
             answers.append("initialised" if reply.is_success else reply.json()["code"])
             assert answers[0] != "already_initialized", reply.text
             assert answers[-1] in {"initialised", "already_initialized", "member_unreachable"}, reply.text
@@ -712,7 +714,7 @@ def page(node: Node, params: Json) -> httpx.Response | None:
     recovers: ask again.
     """
     reply = node.client.get("/v1/kv", params=params)
-    return reply if reply.status_code not in {503, 504} else None
+    return reply if reply.status_code not in READ_AGAIN else None
 
 
 def missing(load: Load, node: Node) -> list[str]:

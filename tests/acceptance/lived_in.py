@@ -115,8 +115,8 @@ class LivedIn(Cluster):
     def _found_and_restore(self) -> None:
         self.nodes = {}
         self._write_context([FOUNDER, *VOTERS])
-        (founder,) = self.start_empty(FOUNDER)
-        founder.post("/v1/init", {"members": self.members}, wait="60s").raise_for_status()
+        self.start_empty(FOUNDER)
+        self.init(self.members, at=FOUNDER)
         for key, value in KEYS.items():
             self.put(key, value)
         self.raftctl("backup", "save", "first.raftbackup")

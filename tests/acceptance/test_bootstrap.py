@@ -47,8 +47,7 @@ def test_init_without_all_members_is_refused_and_can_be_repeated(make_cluster: C
     assert "3" in reply.json()["detail"]
     assert cluster[1].status()["term"] == 0
     cluster[3].start()
-    reply = cluster[2].post("/v1/init", {"members": cluster.members}, wait="30s")
-    assert (reply.status_code, reply.json()["changed"]) == (200, True), reply.text
+    cluster.init(cluster.members, at=2)
     assert cluster.leader().status()["membership"]["configs"] == [[1, 2, 3]]
 
 
