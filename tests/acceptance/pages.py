@@ -27,14 +27,14 @@ __all__ = ["Reader", "calm", "commands", "reading", "sections"]
 ADDRESS = re.compile(r"\b(?:10\.0\.0\.|n)(\d):(7101|9101)\b")
 
 
-def calm(settings: Path) -> None:
+def calm(settings: Path, timeouts: dict[str, int] = CALM) -> None:
     """Lengthen the election timeouts in a node.toml that raftctl wrote.
 
     With the defaults, a busy machine may hold an election between two commands of a page.
     """
     text = settings.read_text()
     if "[raft]" not in text:
-        settings.write_text(f"{text}\n[raft]\n" + "".join(f"{name} = {value}\n" for name, value in CALM.items()))
+        settings.write_text(f"{text}\n[raft]\n" + "".join(f"{name} = {value}\n" for name, value in timeouts.items()))
 
 
 class Reader:

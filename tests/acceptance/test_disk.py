@@ -6,8 +6,7 @@ import resource
 
 import pytest
 
-from tests.acceptance.cluster import QUICK, Cluster, Load, Node, missing
-from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.cluster import Cluster, Load, Node, missing
 
 MIB = 1024 * 1024
 
@@ -39,9 +38,7 @@ def test_a_follower_whose_disk_is_full_stops_with_a_reason_and_returns_when_ther
 
 
 @pytest.mark.essential
-def test_a_leader_whose_disk_is_full_acknowledges_nothing_more_and_another_takes_over(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_a_leader_whose_disk_is_full_acknowledges_nothing_more_and_another_takes_over(cluster: Cluster):
     old = cluster.leader()
     others = [node.node_id for node in cluster if node is not old]
     no_more_than(old, MIB)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from raftctl.local_cluster import Sandbox
-from tests.acceptance.cluster import DEADLINE_S, ROOT
+from tests.acceptance.cluster import DEADLINE_S, RAFT, ROOT
 from tests.acceptance.pages import calm
 from tests.ports import free_sandbox_port
 from tests.samples import commands, comparing, sections
@@ -25,7 +25,7 @@ needs_jq = pytest.mark.skipif(not (shutil.which("jq") and shutil.which("curl")),
 
 
 class Script:
-    """Runs lines in a shell. Only the ports of the local cluster differ from those on the pages."""
+    """Runs lines in a shell. Only the ports and the timeouts of the local cluster differ from those on the pages."""
 
     def __init__(self, tool):
         self.port = free_sandbox_port()
@@ -41,7 +41,7 @@ class Script:
         """Write the files that `dev up` will find, so that leadership changes only when a command asks for it."""
         sandbox = Sandbox.create(Path(self._environment["RAFTCTL_DEV_DIR"]), 3, self.port)
         for settings in sandbox.directory.glob("*/node.toml"):
-            calm(settings)
+            calm(settings, RAFT)
 
     def run(self, command, code=0):
         line = command.replace("raftctl dev up", f"raftctl dev up --base-port {self.port}")
@@ -87,6 +87,7 @@ def test_the_first_screen_of_the_readme(script):
     first_screen = "".join((ROOT / "README.md").read_text("utf-8").splitlines(keepends=True)[:24])
     lines = [line for line in commands(first_screen) if line.startswith("raftctl ")]
     assert {"elect", "purge-log", "rejoin-node"} <= set(" ".join(lines).split())
+    script.prepare_calm_cluster()
     script.run("set -e\n" + "\n".join(lines))
     assert [run["outcome"] for run in script.data("raftctl runs list")["items"]] == ["done"]
 
