@@ -83,7 +83,7 @@ def test_every_finished_file_holds_what_was_acknowledged_before_it_began(
 def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, tmp_path: Path):
     shared.put("piped", b"value")
     node = shared.followers()[0]
-    made = node.post("/v1/backup", {}).json()
+    made = node.post("/v1/backup", {}, wait="50s").json()
     data = node.client.get(f"/v1/backup/{made['id']}").content
     file = tmp_path / "uploaded"
     file.write_bytes(data)
@@ -102,7 +102,7 @@ def test_the_one_try_of_timeout_0_waits_until_the_backup_is_made(shared: Cluster
 def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_path: Path):
     shared.put("early", b"v")
     node = shared.leader()  # a follower may still hold the backup of another test
-    made = node.post("/v1/backup", {}).json()
+    made = node.post("/v1/backup", {}, wait="50s").json()
     (tmp_path / "x.part").write_bytes(node.client.get(f"/v1/backup/{made['id']}").content[:-10])
     shared.put("late", b"v")
     resumed = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json")

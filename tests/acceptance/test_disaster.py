@@ -5,6 +5,7 @@ left.
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import pytest
 
@@ -78,6 +79,7 @@ def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(cluster: Cluster
         before = cluster.raftctl("backup", "save", "backups/", "-o", "json").data["path"]
         cluster.raftctl("kv", "delete", "config/a")
         cluster.raftctl("backup", "restore-keys", before, "--prefix", "config/", "--yes")
+        assert [node.read("config/a") for node in cluster] == [b"1"] * 3  # any of them may be the survivor
         load.more(100)
         survivor, lost = lose(cluster)
     plan = make_plan(cluster, survivor, lost)
@@ -139,6 +141,9 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(c
 def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluster):
     survivor = cluster.followers()[0]
     lost = [node for node in cluster if node is not survivor]
+    # A node stores the starts of its peers in the background. Without that record, a peer counts as restarted.
+    inspect = partial(cluster.raft_engine, "inspect", survivor.data, "-o", "json", code=None)
+    wait_until(lambda: len(inspect().document["identity"]["known_starts"]) == 2, "the survivor knows both starts")
     survivor.kill()
     for node in lost:
         node.pause()
@@ -152,7 +157,9 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluste
     wait_until(lambda: take_writes(lost), "neither was stopped")
 
 
-def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(cluster: Cluster):
+def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(make_cluster: ClusterMaker):
+    cluster = make_cluster()  # the advice differs while the other two nodes have no leader
+    cluster.begin()
     cluster.raftctl("backup", "save", "last.raftbackup")
     node = cluster.followers()[0]
     node.kill()

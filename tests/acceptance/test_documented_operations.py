@@ -64,10 +64,15 @@ class Site:
         return self.cluster.address(node_id) if self.balancer else self.cluster.machines[node_id].url
 
     def lead(self, node_id: int) -> None:
-        self.cluster.healthy()  # a new leader refuses a transfer to a node that it still probes
-        if self.cluster.leader().node_id != node_id:
-            self.cluster.ask_leader("/v1/trigger/transfer-leader", {"to": node_id})
-        wait_until(lambda: self.cluster.leader().node_id == node_id, f"node {node_id} leads")
+        """Make a node the leader. A leader gives up a transfer if the target stalls for an election timeout."""
+
+        def leads() -> bool:
+            self.cluster.healthy()  # a new leader refuses a transfer to a node that it still probes
+            if (leader := self.cluster.leader()).node_id != node_id:
+                leader.post("/v1/trigger/transfer-leader", {"to": node_id}, wait="30s")
+            return leader.node_id == node_id
+
+        wait_until(leads, f"node {node_id} leads")
         self.cluster.healthy()
 
     def voters(self) -> list[int]:
@@ -148,9 +153,10 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
     with reading(cluster, "triggers.md", "snapshot", samples=site.is_direct) as page:
         page.next()
     with reading(cluster, "triggers.md", "purge-log", samples=site.is_direct) as page:
-        before = [node.status()["purged"] for node in cluster]
-        page.next({"1200": cluster[3].status()["snapshot"]["index"]})
-        assert changed(before, [node.status()["purged"] for node in cluster]) == [3]
+        upto = cluster[3].status()["snapshot"]["index"]
+        page.next({"1200": upto})
+        # After their snapshots, the other nodes may purge older entries by themselves.
+        assert [node.status()["purged"]["index"] >= upto for node in cluster] == [False, False, True]
     with reading(cluster, "members.md", "drain", samples=site.is_direct) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]

@@ -12,6 +12,8 @@ def test_acknowledged_writes_come_back_and_newer_ones_stay(lived_in: LivedIn):
     lost = [node for node in cluster if node is not survivor]
     for key in ("old/deleted on the disk", "old/deleted since"):
         cluster.put(key, b"v")
+    # A mark postpones the scrub, whose own mark after the snapshot would leave the deletion unconfirmed.
+    cluster.ask_leader("/v1/barrier", {"digest": True})
     cluster.settled()
     survivor.kill()
     for key in ("lost/a", "lost/overwritten since"):
