@@ -305,7 +305,7 @@ def read_page(url: str, after: str) -> Any:
         reply = HTTP.get(f"{url}/v1/kv", params={"prefix": "load/", "limit": 500, "after": after})
     except httpx.HTTPError:
         return None
-    if reply.status_code not in {200, 503, 504}:
+    if reply.status_code not in {200, 421, 503, 504}:
         raise DemoError(f"{url} answers {reply.status_code}: {reply.text}")
     return reply.json() if reply.is_success else None
 
