@@ -108,9 +108,13 @@ def shared(
 ) -> Iterator[Cluster]:
     """Three nodes that serve, for tests that leave them as they found them: no process ends,
     nothing is lost. Each test begins when all nodes have applied the writes of the test before it.
+    The scrub is off, because it may append an entry in the middle of any test.
     """
     if not standing:
         standing.append(Cluster(tmp_path_factory.mktemp("shared")))
+        for node in standing[0]:
+            node.extra = "[storage]\nscrub_interval_s = 0\n"
+            standing[0].write_config(node)
         standing[0].begin()
     standing[0].settled()
     yield standing[0]
