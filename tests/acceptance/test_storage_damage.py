@@ -64,6 +64,10 @@ def test_a_node_is_wiped_on_its_own_machine_behind_a_barrier(cluster: Cluster):
         node = cluster.followers()[0]
         early = wipe_behind_a_barrier(cluster, node)
         load.more(10)
+        newest = max(dict(load.revisions).values())
+        node.wait(
+            lambda status: (status["applied"] or {"index": 0})["index"] >= newest, "it holds entries beyond the barrier"
+        )
         cluster.raft_engine(*early, code=6)
         node.terminate()
         cluster.raft_engine(*early, code=5)

@@ -63,8 +63,9 @@ def fatal_error(node: Node) -> str:
 # -- the disk --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("size", ["4k", "16k", "64k"])
+@pytest.mark.parametrize("size", ["4k", "16k", "32k"])
 def test_a_disk_that_is_full_at_the_start(size, make_cluster):
+    """No size holds the database. On a larger disk, it would compete with the thread that prepares a log segment."""
     node = make_cluster(1)[1]
     with small_disk(node.data, size):
         message = refused(node)
@@ -121,7 +122,8 @@ def test_a_sync_that_fails_is_final_and_what_was_acknowledged_is_there_again(err
         assert reply.status_code in {500, 503, 504}, reply.text
         message = fatal_error(node)
         assert re.search(rf"^(log sync failed with {error}|writing the state machine failed with SQLITE_\w+): ", message)
-        assert advice in message
+        # The database may sync before the log does, and SQLite does not report why a sync has failed.
+        assert (advice if message.startswith("log sync") else "check the kernel log") in message
     assert node.put("later", b"1").status_code == 500, "the disk works again, and the engine stays down"
     assert node.terminate() == 0
     node.start()
