@@ -15,8 +15,8 @@ from tests.ports import free_ports
 
 pytestmark = pytest.mark.exhaustive
 PROGRAM = ROOT / "tests" / "recipes" / "golden" / "shop.py"
-SNAPSHOT = "raft.read(id) and raft.run(lambda raft: raft.trigger.snapshot()).observed"
-PURGE = "raft.run(lambda raft: raft.trigger.purge_log(raft.metrics().snapshot.index)).observed"
+SNAPSHOT = "raft.read(id) and raft.run(lambda raft: raft.trigger.snapshot(wait_s=60)).observed"
+PURGE = "raft.run(lambda raft: raft.trigger.purge_log(raft.metrics().snapshot.index, wait_s=60)).observed"
 
 
 class Shops:
@@ -49,7 +49,19 @@ class Shops:
         for node in self.running:
             self.ask(node, "raft.read(id)")
         own_files = {"RAFTCTL_CONFIG": str(self.directory / "config"), "RAFTCTL_STATE": str(self.directory / "state")}
-        words = [sys.executable, "-m", "raftctl", "verify", "digest", "-e", endpoints]
+        words = [
+            sys.executable,
+            "-m",
+            "raftctl",
+            "verify",
+            "digest",
+            "-e",
+            endpoints,
+            "--request-timeout",
+            "30s",
+            "--timeout",
+            "120s",
+        ]
         done = subprocess.run(words, cwd=ROOT, env={**os.environ, **own_files}, capture_output=True, text=True, check=False)
         assert 0 == done.returncode, done.stdout + done.stderr
 

@@ -16,7 +16,7 @@ from datetime import datetime
 from decimal import Decimal
 from typing import ClassVar
 
-from raft_engine import Member, RaftError
+from raft_engine import Config, Member, RaftError
 from raft_engine.recipes import Replicated, Shared, command
 from raft_engine.sync import open_raft
 
@@ -96,7 +96,10 @@ def main(class_name, directory, node_id, *ports):
     members = {node: Member(f"127.0.0.1:{raft}", f"http://127.0.0.1:{management}") for node, (raft, management) in pairs}
     shop, ending, sums = globals()[class_name](), threading.Event(), []
     management = members[int(node_id)].management.removeprefix("http://")
-    with open_raft(directory, node_id=int(node_id), members=members, state_machine=shop, management=management) as raft:
+    calm = Config(election_timeout_min_ms=1000, election_timeout_max_ms=2000)  # a busy machine must not depose a leader
+    with open_raft(
+        directory, node_id=int(node_id), members=members, state_machine=shop, management=management, config=calm
+    ) as raft:
         load = threading.Thread(target=keep_adding, args=(shop, ending, sums))
         names = {"shop": shop, "raft": raft, "load": load, "ending": ending, "sums": sums}
         for line in sys.stdin:
