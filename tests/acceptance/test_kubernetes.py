@@ -16,11 +16,13 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, ROOT, wait_until
+from tests.acceptance.cluster import DEADLINE_S, RAFT, ROOT, wait_until
 from tests.acceptance.kubernetes_page import commands_of, manifest
 
 USER = "10001"
 PODS = (0, 1, 2)
+TIMERS = "[raft]\n" + "".join(f"{name} = {value}\n" for name, value in RAFT.items())
+"""With the default timers, a stall of 300 ms causes an election, which `doctor` reports as a problem."""
 
 
 def address(pod: int) -> str:
@@ -67,6 +69,7 @@ class Pods:
                     (self.directory / claim).rename(self.directory / f"deleted-{next(self._versions)}")
             case ["kubectl", "delete", "pod", name]:
                 self.stop(int(name[-1]))
+                wait_until(self.has_leader, "one of the other pods leads")
                 self.start(int(name[-1]))
             case _ if line.startswith("files="):
                 self._files = line
@@ -121,6 +124,7 @@ class Pods:
         words += ["--remount-ro", "/", "--unshare-user", "--uid", USER, "--gid", USER, "--die-with-parent", "--clearenv"]
         variables = {"HOSTNAME": name, "HOME": "/nonexistent", "PATH": f"{sys.prefix}/bin:/usr/bin"}
         variables["PYTHONPATH"] = str(ROOT)  # the build under test
+        variables |= {"RAFTCTL_REQUEST_TIMEOUT": "30s", "RAFTCTL_TIMEOUT": f"{DEADLINE_S:g}s"}
         variables |= {variable["name"]: variable["value"] for variable in container.get("env", [])}
         words += [each for variable in variables.items() for each in ("--setenv", *variable)]
         return [*words, "--chdir", container.get("workingDir", "/")]
@@ -135,7 +139,7 @@ class Pods:
             shutil.rmtree(template, ignore_errors=True)
             template.mkdir()
             for name, text in self.settings.items():
-                (template / name).write_text(text.replace("0.0.0.0", address(pod)))
+                (template / name).write_text(text.replace("0.0.0.0", address(pod)) + TIMERS * (name == "node.toml"))
             command = [*self.inside(self.node, f"raft-{pod}"), *container["command"], *container["args"]]
             with (self.directory / f"log-{pod}").open("ab") as log:
                 self.running[pod] = subprocess.Popen(command, stdout=log, stderr=log)
@@ -161,7 +165,11 @@ class Pods:
         return (reply := self.get(pod, path, token)) is not None and reply.status_code == 200
 
     def statuses(self) -> list[dict]:
-        return [self.get(pod, "/v1/status", "ann.token").json() for pod in PODS]
+        return [self.get(pod, "/v1/status", "ann.token").json() for pod in sorted(self.running)]
+
+    def has_leader(self) -> bool:
+        statuses = self.statuses()
+        return any(all(other["leader"] == one["node_id"] for other in statuses) for one in statuses)
 
 
 @pytest.fixture
@@ -182,12 +190,15 @@ def test_the_pods_are_operated_as_the_page_says(pods: Pods):
     pods.ctl("kv put greeting hello")
     first = pods.statuses()
 
-    pods.follow("Change certificates, tokens and settings")
+    *changes, doctor = commands_of("Change certificates, tokens and settings")
+    for line in changes:
+        pods.type(line)
     old = {status["tls"]["certificate"]["fingerprint"] for status in first}
     wait_until(lambda: not old & {status["tls"]["certificate"]["fingerprint"] for status in pods.statuses()}, "renewed")
     wait_until(
         lambda: all(pods.answers(pod, "/v1/kv/greeting?consistency=stale", "shop.token") for pod in PODS), "the token"
     )
+    pods.type(doctor)  # it reports a problem while only some nodes have loaded the new token
 
     pods.follow("Rebuild a node")
     assert pods.statuses()[2]["incarnation"] != first[2]["incarnation"]
