@@ -38,6 +38,8 @@ needs_etcdctl = pytest.mark.skipif(
 )
 needs_etcd = pytest.mark.skipif(PROGRAM is None, reason="there is no etcd on PATH (Debian: etcd-server), nor in $ETCD_BIN")
 YES = ("--yes", "--confirm", "cp")
+CALM = ("--election-timeout", "5000")
+"""For clusters whose tests rely on the same leader from one line to the next, and kill no leader."""
 _CORRUPT = 2
 
 
@@ -67,6 +69,8 @@ def environment(folder: Path) -> dict[str, str]:
     """etcd reads every ETCD_ variable as an option."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "RAFTCTL_"))}
     kept |= _STEADY | {"GOMAXPROCS": "1", "GOGC": "400"}  # idle members need less CPU time
+    # A status poll waits only 1 s by default. A longer limit than this one would slow the tests with a silent member.
+    kept |= {"RAFTCTL_REQUEST_TIMEOUT": "5s", "ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
     return kept | {"RAFTCTL_CONFIG": str(folder / "config.toml"), "RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
 
 
@@ -110,7 +114,7 @@ class EtcdCluster:
     def fill_up(self) -> None:
         """Write until etcd refuses. It measures its database only now and then, so no number of writes is sure to do."""
         wait_until(lambda: "space exceeded" in self.etcdctl("put", "large", "x" * 120_000).stderr, "the database is full")
-        self.wait_until_settled()
+        self.wait_until_settled(len(self.clients))
 
     def etcdctl(self, *words: str, everywhere: bool = False) -> subprocess.CompletedProcess[str]:
         """Run etcdctl on one running member, or on whichever answers."""
@@ -181,7 +185,7 @@ class EtcdCluster:
 
     def raise_alarm(self, member_id: str, at: int = 1) -> None:
         assert self.ask(at, "Maintenance/Alarm", {1: 1, 2: int(member_id, 16), 3: _CORRUPT}, wait_s=DEADLINE_S)
-        self.wait_until_settled()
+        self.wait_until_settled(len(self.clients))
 
     def restart(self, number: int, meanwhile: Callable[[], object] = bool) -> None:
         """Kill a member that has a driver, and start it again with its data.
@@ -189,17 +193,23 @@ class EtcdCluster:
         Args:
             meanwhile: what is done between the two.
         """
-        script, name = str(self.folder / "member.sh"), f"m{number}"
-        subprocess.run(["sh", script, "stop", name], env=environment(self.folder), check=True, timeout=60)
+        self.stop(number)
+        meanwhile()
+        self._drive("start", f"m{number}", self.initial)
+
+    def stop(self, number: int) -> None:
+        """Kill a member with its driver, which also knows the process of a member that was started again."""
+        self._drive("stop", f"m{number}")
         for url in (self.clients[number], self.peers[number]):
             wait_until(partial(is_free, int(url.rpartition(":")[2])), f"m{number} has ended")
-        meanwhile()
-        subprocess.run(["sh", script, "start", name, self.initial], env=environment(self.folder), check=True, timeout=60)
+
+    def _drive(self, *words: str) -> None:
+        subprocess.run(["sh", self.folder / "member.sh", *words], env=environment(self.folder), check=True, timeout=60)
 
     def kill(self, number: int) -> None:
         """End a member, and return when the others have noticed."""
         self._end(number)
-        self.wait_until_settled()
+        self.wait_until_settled(len(self.running))
 
     def _end(self, number: int) -> None:
         process = self.running.pop(number)
@@ -219,6 +229,21 @@ class EtcdCluster:
 
     def data(self, *words: str) -> Any:
         return json.loads(self.done("-o", "json", *words))["data"]
+
+    def fix(self) -> list[str]:
+        """Run `doctor --fix`, and return the commands of its fixes, which must all succeed.
+
+        The only problems that may remain are those that the machine and earlier tests cause: one slow commit,
+        or four changes of the leader, make `doctor` exit with code 10. Earlier rebuilds of a member do not count.
+        """
+        result = self.raftctl("-o", "json", "doctor", "--fix", "--rebuild-interval", "0", *YES)
+        assert result.returncode in {0, 10}, result
+        report = json.loads(result.stdout)["data"]
+        problems = {one["rule"] for one in report["findings"] if one["severity"] != "info"}
+        assert problems <= {"slow-disk", "elections"}, result
+        assert result.returncode == (10 if problems else 0), result
+        assert {one["exit_code"] for one in report["fixes"]} == {0}, result
+        return [one["command"] for one in report["fixes"]]
 
     def begun(self, mark: str, *words: str) -> tuple[subprocess.Popen[bytes], Path]:
         """Start a run, and return it with its journal once that matches `mark`. It prints to the file `output`."""

@@ -118,6 +118,8 @@ class Lab(ControlPlane):
             super().__init__(folder, ("--log-level=error", "--heartbeat-interval=200"), count=4)
         self.case, self.log, self.codes = case, "", []
         self._limits = limits
+        if limits:
+            del self._environment["RAFTCTL_REQUEST_TIMEOUT"]  # many cases of the campaign have silent members
         self.line = RUNS[case.run].format(peer=self.peers[4], folder=folder)
         self.written: dict[str, int] = {}
         """The acknowledged keys, each with the id of the cluster that has acknowledged it."""

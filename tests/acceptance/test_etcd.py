@@ -17,8 +17,9 @@ from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
-from tests.acceptance.cluster import wait_until
-from tests.acceptance.etcd_cluster import EtcdCluster, needs_etcd, needs_etcdctl
+from raftctl.text import human_bytes
+from tests.acceptance.cluster import DEADLINE_S, wait_until
+from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd, needs_etcdctl
 from tests.certificates import SERVER, Authority
 
 pytestmark = needs_etcd
@@ -26,7 +27,7 @@ pytestmark = needs_etcd
 
 @pytest.fixture(scope="module")
 def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
-    with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
+    with EtcdCluster(tmp_path_factory.mktemp("etcd"), options=CALM) as cluster:
         cluster.form()
         yield cluster
 
@@ -78,7 +79,7 @@ def test_hashes_of_all_members_are_compared(cluster: EtcdCluster):
 
 def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
     report = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]
-    assert {one["rule"] for one in report["findings"]} <= {"versions", "slow-disk", "elections"}
+    assert {one["rule"] for one in report["findings"]} <= {"versions", "slow-disk", "elections"}, report["findings"]
     assert [one["quota_bytes"] for one in report["etcd"]["metrics"].values()] == [2 << 30] * 3
     ranges = [cluster.raftctl("doctor", "-v", *more).stderr.count("KV/Range") for more in ((), ("--all-contexts",))]
     assert ranges[1] < ranges[0]  # the keys are not counted for a line that does not show them
@@ -190,27 +191,47 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path):
         assert leader_of(cluster) != leader
 
 
+def exceed_the_quota(cluster: EtcdCluster) -> None:
+    """Restart the only member with a quota of 2 MiB, which its database exceeds.
+
+    If writes fill a database up to its quota, etcd's batches decide how much of the file is in use.
+    """
+    cluster.kill(1)
+    cluster.options = ("--quota-backend-bytes", str(2 << 20))
+    cluster.start()
+    cluster.wait_until_settled(1)
+    cluster.fill_up()
+
+
 @pytest.mark.exhaustive
 @needs_etcdctl
 def test_a_full_database_takes_writes_again(tmp_path: Path):
-    with EtcdCluster(tmp_path, 1, ("--quota-backend-bytes", str(12 << 20))) as cluster:
+    with EtcdCluster(tmp_path, 1) as cluster:
         cluster.form()
-        assert not cluster.fill(200, 100_000)
+        assert cluster.fill(30, 100_000)
+        assert cluster.ask(1, "Maintenance/Hash", wait_s=DEADLINE_S)  # it commits the last batch of writes
+        exceed_the_quota(cluster)
+        assert cluster.ask(1, "Maintenance/Hash", wait_s=DEADLINE_S)  # each commit changes the bytes in use
+        (reported,) = json.loads(cluster.etcdctl("endpoint", "status", "-w", "json").stdout)
+        rest = reported["Status"]["dbSizeInUse"] - 3 * (len("key-0") + 100_000)
+        assert rest > 27 * 100_000, reported
         diagnosis = cluster.raftctl("doctor").stdout
-        assert "nospace" in diagnosis
-        assert diagnosis.count("fix: raftctl compact") == 1
-        assert re.search(r"key- +3 +29\d\.\d KiB\nold revisions and overhead +1\d\.\d MiB", diagnosis)
-        revision = cluster.data("status")["nodes"][0]["status"]["etcd"]["revision"]
+        assert "nospace" in diagnosis, diagnosis
+        assert diagnosis.count("fix: raftctl compact") == 1, diagnosis
+        rows = f"key- 3 293.0 KiB\nold revisions and overhead {human_bytes(rest)}\n"
+        assert rows in re.sub(" +", " ", diagnosis), diagnosis
+        revision = reported["Status"]["header"]["revision"]
         refused = cluster.raftctl("alarm", "clear", "--yes")
-        assert (refused.returncode, "space-free" in refused.stderr) == (5, True)
-        assert f"compact --upto {revision}\n" in refused.stderr
+        assert (refused.returncode, "space-free" in refused.stderr) == (5, True), refused
+        assert f"compact --upto {revision}\n" in refused.stderr, refused
         cluster.done("compact", "--upto", str(revision), "--yes")
         assert "deleted already" in cluster.done("compact", "--upto", str(revision), "--yes")
         cluster.done("rolling-restart", "--dry-run", "--override", "writes-go-on")
         cluster.done("defragment", "--threshold", "50%", "--yes")
         assert "writes are accepted" in cluster.done("alarm", "clear", "--yes")
         assert cluster.fill(1)
-        assert "nospace" not in cluster.raftctl("doctor").stdout
+        diagnosis = cluster.raftctl("doctor").stdout
+        assert ("rules checked" in diagnosis, "nospace" in diagnosis) == (True, False), diagnosis
 
 
 @pytest.mark.exhaustive
@@ -246,7 +267,8 @@ def test_users(tmp_path: Path):
             try:
                 return channels.read(cluster.clients[2], "KV/Range", encode({1: b"a", 7: 1}), within_s=5.0)
             except CtlError as error:
-                if "invalid auth token" not in error.message and error.code != "unreachable":  # it may not know it yet
+                # The learner may not know the token yet, and a login that times out counts as `no_leader`.
+                if "invalid auth token" not in error.message and error.code not in {"unreachable", "no_leader"}:
                     raise
                 return b""
 
@@ -295,10 +317,6 @@ def test_doctor_frees_a_full_database_that_needs_no_compaction(tmp_path: Path):
         cluster.form()
         assert cluster.fill(20, 120_000)
         assert cluster.etcdctl("compact", "--physical", "21").returncode == 0
-        cluster.kill(1)
-        cluster.options = ("--quota-backend-bytes", str(2 << 20))
-        cluster.start()
-        cluster.wait_until_settled(1)
-        wait_until(lambda: "space exceeded" in cluster.etcdctl("put", "key", "x").stderr, "the database is full")
-        assert "raftctl alarm clear" in cluster.done("doctor", "--fix", "--yes")
+        exceed_the_quota(cluster)
+        assert cluster.fix() == ["raftctl defragment", "raftctl alarm clear"]
         assert cluster.fill(1)

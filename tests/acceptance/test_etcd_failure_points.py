@@ -70,6 +70,6 @@ def test_the_timeout_ends_a_stop_and_the_undo_starts_no_member_that_did_not_run(
         cluster.kill(node)
         shutil.rmtree(tmp_path / f"m{node}")
         cluster.add_commands({"stop": "sleep 600", "wipe": "true", "start": f"sh -c 'touch {tmp_path}/started'"})
-        failed = cluster.raftctl("rejoin-node", str(node), "--timeout", "6s", *YES)
-        assert (failed.returncode, "was killed after" in failed.stderr) == (8, True)
+        failed = cluster.raftctl("rejoin-node", str(node), "--timeout", "10s", *YES)
+        assert (failed.returncode, "was killed after" in failed.stderr) == (8, True), failed
         assert not (tmp_path / "started").exists()

@@ -28,7 +28,7 @@ def test_the_daily_work(tmp_path: Path):
         plane.wait_until_settled(3)
         assert plane.etcdctl("put", "/registry/pods/a", "x").returncode == 0
         with comparing(DAILY, "On a Kubernetes control-plane node") as section:
-            manifest = f"--from-kubeadm {plane.manifest(1)} --request-timeout 30s"  # slow metrics would show as "-"
+            manifest = f"--from-kubeadm {plane.manifest(1)}"
             type_all(plane, section, page["On a Kubernetes control-plane node"], "--from-kubeadm", manifest)
         with comparing(DAILY, "What doctor shows") as section:
             section.compare("raftctl doctor", plane.raftctl("doctor").stdout)  # a slow disk changes its exit code

@@ -72,7 +72,8 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
     before = cluster.ids()
     with Writer(cluster) as writer:
         writer.more()
-        cluster.kill(leader)
+        cluster.stop(leader)
+        cluster.wait_until_settled(2)
         shutil.rmtree(cluster.folder / f"m{leader}")
         receipt = cluster.data("rejoin-node", str(leader), *YES)
         writer.more()
@@ -95,7 +96,14 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
 
 @pytest.mark.exhaustive
 def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):
-    journal = cluster.killed(BEGUN.format("wipe"), "rejoin-node", "2")
+    script, runs = cluster.folder / "member.sh", cluster.folder / "state" / "runs"
+    working, known = script.read_text("utf-8"), {*runs.glob("*.jsonl")}
+    # The driver kills the run. A kill from here could come after the journal has the new id, which it then accepts.
+    script.write_text(f'[ "$1" != wipe ] || exec kill -9 $PPID\n{working}', "utf-8")
+    killed = cluster.raftctl("rejoin-node", "2", *YES)
+    script.write_text(working, "utf-8")
+    assert killed.returncode == -9, killed
+    (journal,) = {*runs.glob("*.jsonl")} - known
     away = journal.rename(cluster.folder / journal.name)
     cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
     away.rename(journal)
@@ -122,8 +130,10 @@ def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdClus
     assert cluster.raftctl("verify", "digest").returncode == 14
     assert "corrupt cluster" in cluster.etcdctl("put", "refused", "x", everywhere=True).stderr
     assert "data-agrees" in cluster.raftctl("alarm", "clear", "--yes").stderr
-    fixed = cluster.done(*(("rejoin-node", "2") if blamed is None else ("doctor", "--fix")), *YES)
-    assert blamed is None or "rejoin-node 2" in fixed
+    if blamed is None:
+        cluster.done("rejoin-node", "2", *YES)
+    else:
+        assert cluster.fix() == ["raftctl rejoin-node 2"]
     assert cluster.etcdctl("put", "accepted", "x", everywhere=True).returncode == 0
     assert cluster.data("verify", "digest")["equal"] is True
 
@@ -238,8 +248,8 @@ def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
         cluster.form()
         node = cluster.data("status")["leader"] % 3 + 1
         cluster.add_commands({"stop": f"kill -9 {cluster.running[node].pid}", "start": "true"})
-        result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "5s", "--yes")
-        assert "did not happen within 5" in result.stdout + result.stderr
+        result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "10s", "--yes")
+        assert "did not happen within 10" in result.stdout + result.stderr, result
 
 
 @pytest.mark.exhaustive
@@ -249,7 +259,5 @@ def test_a_member_that_hangs_is_not_taken_for_stopped(tmp_path: Path):
         node = cluster.data("status")["leader"] % 3 + 1
         pid = cluster.running[node].pid
         cluster.add_commands({"stop": f"kill -STOP {pid}", "start": f"sh -c 'kill -CONT {pid}'"})
-        result = cluster.raftctl(
-            "rolling-restart", "--only", str(node), "--timeout", "8s", "--request-timeout", "2s", "--yes"
-        )
-        assert (result.returncode, "stop the process" in result.stderr) == (8, True)
+        result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "10s", "--yes")
+        assert (result.returncode, "stop the process" in result.stderr) == (8, True), result

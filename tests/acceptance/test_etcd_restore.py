@@ -48,12 +48,12 @@ def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_prin
         assert plane.manifest(1).exists()
 
         # Started without a quorum, cp1 answers nobody.
-        assert "member/snap/db" in plane.raftctl("doctor").stdout
+        assert "member/snap/db" in plane.raftctl("doctor", "--request-timeout", "1s").stdout
         assert "etcd is running" in plane.raftctl(*RESTORE, f"{tmp_path}/cp1/data/member/snap/db").stderr
         copy = shutil.copy(tmp_path / "cp1/data/member/snap/db", tmp_path / "copy.db")
         plane.done("context", "remove", "cp")  # as if raftctl were installed only now
-        plane.done("context", "add", "cp", "--from-kubeadm", str(plane.manifest(1)), "--request-timeout", "2s")
-        line = f"raftctl backup restore {copy} --override snapshot-intact --override members-known"
+        plane.done("context", "add", "cp", "--from-kubeadm", str(plane.manifest(1)))
+        line = f"raftctl backup restore {copy} --override snapshot-intact --override members-known --request-timeout 2s"
         waiting = plane.follow(line, code=9, types=False)
         assert "the lock cannot be read" in waiting
         plane.follow(re.search(r"raftctl runs resume \S+", waiting)[0])
@@ -98,9 +98,9 @@ def test_a_survivor_goes_on_alone_and_a_replaced_run_changes_nothing(tmp_path: P
         assert "nodes 2 and 3 are left out or moved, and must never start" in cluster.done("runs", "resume", first["run"])
 
         waiting = cluster.raftctl(
-            *RESTORE, first["backup"], "--driver", "manual", "--timeout", "5s", "--override", "same-cluster", *YES
+            *RESTORE, first["backup"], "--driver", "manual", "--timeout", "10s", "--override", "same-cluster", *YES
         )
-        assert (waiting.returncode, "please go to node 1" in waiting.stderr) == (9, True)
+        assert (waiting.returncode, "please go to node 1" in waiting.stderr) == (9, True), waiting
         again = (*RESTORE, first["backup"], "--driver", "local", "--override", "same-cluster")
         assert refused_by(cluster, *again) == ["no-other-restore"]
         cluster.data(*again, "--override", "no-other-restore", *YES)

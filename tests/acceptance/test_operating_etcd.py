@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.etcd_cluster import EtcdCluster, needs_etcd, needs_etcdctl
+from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd, needs_etcdctl
 
 pytestmark = [needs_etcd, needs_etcdctl]
 
 
 @pytest.fixture(scope="module")
 def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
-    with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
+    with EtcdCluster(tmp_path_factory.mktemp("etcd"), options=CALM) as cluster:
         cluster.form()
         yield cluster
 
@@ -59,7 +59,9 @@ def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: Etcd
     config = cluster.folder / "config.toml"
     before = config.read_text("utf-8")
     urls = " ".join(f"--{name} {url}" for name, url in cluster.urls_of(1).items())
-    start = f"{cluster.program} --name m1 --data-dir {cluster.folder}/m1 {urls} --pre-vote --snapshot-count 777"
+    start = (
+        f"{cluster.program} --name m1 --data-dir {cluster.folder}/m1 {urls} {' '.join(CALM)} --pre-vote --snapshot-count 777"
+    )
 
     def restart(driver: str, start: str) -> int:
         text = before.replace('driver = "manual"\nmember = "m1"', f'driver = "{driver}"\nstart = "{start}"\nmember = "m1"')
@@ -131,4 +133,5 @@ def test_an_alarm_that_a_removed_member_left_is_seen_and_cleared(cluster: EtcdCl
     assert "of the removed member abc" in cluster.done("status")
     assert "raftctl alarm clear" in cluster.raftctl("doctor").stdout
     cluster.done("alarm", "clear", "--yes")
+    cluster.wait_until_settled(3)  # each member reports the alarm until it has applied the change
     assert "alarm" not in cluster.done("status")
