@@ -51,6 +51,13 @@ def test_a_node_that_cannot_hand_over_campaigns_again(cluster, raftctl):
     assert cluster.nodes[1]["runtime_config"]["enable_elect"] is True
 
 
+@pytest.mark.parametrize("code", ["transfer_timed_out", "election_lost"])
+def test_a_transfer_that_the_successor_misses_is_repeated(cluster, raftctl, code):
+    cluster.answers("/v1/trigger/transfer-leader", problem(409, code))
+    raftctl(DRAIN)
+    assert cluster.paths.count("/v1/trigger/transfer-leader") == 2
+
+
 def test_a_node_without_which_there_is_no_quorum_is_not_drained(cluster, raftctl):
     cluster.down[2] = httpx.ConnectError("refused")
     ended = raftctl(f"{DRAIN} -o json", code=5)
