@@ -49,6 +49,7 @@ _OF_DAMAGE: Final = (
 )
 _ADVICE: Final = {
     "SQLITE_FULL": NO_SPACE_ADVICE,
+    "SQLITE_IOERR_SHMSIZE": NO_SPACE_ADVICE,  # the index of the write-ahead log could not grow
     "SQLITE_IOERR_READ": DISK_FAILS_ADVICE,
     "SQLITE_IOERR_SHORT_READ": DISK_FAILS_ADVICE,
     "SQLITE_IOERR": "raise the quota or the limit on file sizes (LimitFSIZE=, ulimit -f) if one is reached, then start the node "

@@ -69,7 +69,7 @@ def test_a_disk_that_is_full_at_the_start(size, make_cluster):
     node = make_cluster(1)[1]
     with small_disk(node.data, size):
         message = refused(node)
-        assert re.search(r"^(opening|saving) the .* failed with (ENOSPC|SQLITE_FULL): ", message)
+        assert re.search(r"^(opening|saving) the .* failed with (ENOSPC|SQLITE_FULL|SQLITE_IOERR_SHMSIZE): ", message)
         assert str(node.data) in message
         assert "hint: free space on this disk, then start the node again" in message
 

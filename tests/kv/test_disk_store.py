@@ -17,6 +17,7 @@ from pathlib import Path
 from queue import Queue
 from types import SimpleNamespace
 
+import apsw
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -25,11 +26,12 @@ from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
 from raft_engine.kv import database, disk_store, listing
 from raft_engine.kv.commands import Applied, encode_put
+from raft_engine.kv.connections import raise_translated
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import REMEMBERED_MAX
 from raft_engine.management.store_reads import fetch
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import NO_SPACE_ADVICE, Files
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.kv.database_files import execute
 from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry, new_store, nth
@@ -315,6 +317,12 @@ def test_a_snapshot_begun_before_a_restore_shows_what_was_there(open_store):
 
 
 # --- bad disks and bad files ----------------------------------------------------------------------
+
+
+def test_an_index_of_the_write_ahead_log_that_cannot_grow_means_a_full_disk(tmp_path):
+    with pytest.raises(StorageFailed) as raised:
+        raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_SHMSIZE), "opening the database", tmp_path)
+    assert str(raised.value.hint) == NO_SPACE_ADVICE
 
 
 def test_a_full_disk_ends_it_and_what_was_written_before_is_there(open_store):
