@@ -31,8 +31,8 @@ WAIT_S_MAX: Final = 600.0
 ROUNDS_MAX: Final = 3
 """The number of attempts to compare the nodes.
 
-An attempt can fail because a write between two replies puts the nodes at different entries, or because a node
-that installs a snapshot skips the marker entry.
+An attempt can fail because a write between two replies puts the nodes at different entries, because a node that
+installs a snapshot skips the marker entry, or because the leader changes before that entry is committed.
 """
 
 Answers = Mapping[int, DigestReply | CtlError]
@@ -215,10 +215,15 @@ def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
     left = ROUNDS_MAX
     while True:
         wait_s = session.deadline.server_wait_s(MARK_WAIT_S, is_needed=True)
-        mark = session.engine.barrier([], digest=True, expect=None, wait_s=wait_s)
+        left -= 1
+        try:
+            mark = session.engine.barrier([], digest=True, expect=None, wait_s=wait_s)
+        except CtlError as error:
+            if left == 0 or error.code != "outcome_unknown":
+                raise
+            continue
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
         answers = _at(session, nodes, mark.log_id.index)
-        left -= 1
         if left == 0 or not any(_is_lost(reply) for reply in answers.values()):
             return answers, mark.log_id.index
 

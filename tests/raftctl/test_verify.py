@@ -86,6 +86,14 @@ def test_a_mark_that_a_snapshot_jumped_over_is_made_again(cluster, raftctl):
     assert ["/v1/barrier"] * 2 == cluster.paths
 
 
+@pytest.mark.parametrize(("changes", "code"), [(2, 0), (3, 7)])
+def test_a_mark_whose_leader_was_deposed_is_made_again(cluster, raftctl, changes, code):
+    cluster.nodes[3]["applied"] = log_id(99)
+    cluster.answers("/v1/barrier", *(problem(504, "outcome_unknown") for _ in range(changes)))
+    raftctl("verify digest", code=code)
+    assert ["/v1/barrier"] * 3 == cluster.paths
+
+
 def test_a_dry_run_marks_nothing(cluster, raftctl):
     cluster.answers("/v1/digest", *[at(100), at(103), at(105)], method="GET", node=3)
     assert "dry run" in raftctl("verify digest --dry-run", code=7).err
