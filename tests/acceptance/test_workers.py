@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -133,10 +133,16 @@ class Workers:
         lines = [json.loads(line) for line in self._ledger.read_text().split("\n")[:-1]]
         return [line[1:] for line in lines if line[0] == what]
 
-    def until_all_go_on(self, *, in_new_processes: tuple[str, ...] = ()) -> None:
-        """Wait until each kind has finished a visit."""
+    def reload(self, *kinds: str) -> set[int]:
+        """Have these servers replace their workers; return the process ids of the old workers."""
+        old = {process for kind, process, _ in self.noted("begun") if kind in kinds}
+        for kind in kinds:
+            self.processes[kind].send_signal(signal.SIGHUP)
+        return old
+
+    def until_all_go_on(self, *, old: Container[int] = ()) -> None:
+        """Wait until each kind has finished a visit, in a process that is not `old`."""
         before = self.noted("done")
-        old = {process for kind, process, _ in self.noted("begun") if kind in in_new_processes}
 
         def have_gone_on() -> bool:
             for load in self._loads:
@@ -176,13 +182,12 @@ def test_workers_share_a_counter_a_queue_and_a_lock_while_members_fail(linked):
             workers.until_all_go_on()
             killed.start(*SERVED)
 
-        for kind in ("gunicorn", "preload"):
-            workers.processes[kind].send_signal(signal.SIGHUP)
+        old = workers.reload("gunicorn", "preload")
         for node in cluster:  # each in turn: the leader is among them, and so is the clients' member
             cluster.leader()
             linked.links.cut([*linked.ways_to(node.node_id), *linked.ways_from(node.node_id)])
             linked.links.wait_until_felt()
-            workers.until_all_go_on(in_new_processes=("gunicorn", "preload") * (node.node_id == 1))
+            workers.until_all_go_on(old=old)
             linked.links.heal()
 
         paused = cluster.leader()
