@@ -81,7 +81,7 @@ class Faults:
         node.resume()
 
     def _transfer(self, to: Node) -> None:
-        self._raftctl("transfer-leader", "--to", str(to.node_id), "--yes")
+        self._raftctl("transfer-leader", "--to", str(to.node_id), "--yes", or_after=7)  # the target lost its election
 
     def _purge(self) -> None:
         """Drop everything that a snapshot covers, so that a node that comes back later needs the
@@ -97,15 +97,15 @@ class Faults:
         for retired in node.data.glob("retired-*"):
             shutil.rmtree(retired)
 
-    def _raftctl(self, *words: str) -> None:
+    def _raftctl(self, *words: str, or_after: int = 0) -> None:
         """Run a command once the last fault is over. Elections go on all the time here, so it is
-        repeated after the two exit codes that say that an election came between.
+        repeated after the two exit codes that say that an election came between, or after the code `or_after`.
         """
 
         def is_done() -> bool:
             self._cluster.healthy()
             ran = self._cluster.raftctl(*words, code=None)
-            assert ran.code in {0, 6, 11}, ran.transcript()
+            assert ran.code in {0, 6, 11, or_after}, ran.transcript()
             return ran.code == 0
 
         wait_until(is_done, " ".join(words))
