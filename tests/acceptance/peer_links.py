@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import socket
+import struct
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -23,6 +24,7 @@ from tests.ports import free_ports
 Way = tuple[int, int]
 """From a node to a node."""
 NO_NODE = 0
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 
 
 class PeerLinks:
@@ -148,15 +150,31 @@ class EncryptedLinks(PeerLinks):
         super().__init__({node.node_id: node.raft_port for node in cluster})
 
     def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
-        ends = [f"0100007F:{port:04X}" for _, port in (dialer.getpeername(), dialer.getsockname())]
-        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
-        names = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
+        name = f"socket:[{inode_of_other_end(dialer)}]"
         for node in self._cluster:
             for descriptor in Path(f"/proc/{node.process.pid}/fd").glob("*") if node.alive else ():
                 with suppress(OSError):
-                    if str(descriptor.readlink()) in names:
+                    if str(descriptor.readlink()) == name:
                         return b"", node.node_id
         raise EOFError
+
+
+def inode_of_other_end(connection: socket.socket) -> int:
+    """Return the inode of the socket at the other end of a loopback connection; see sock_diag(7).
+
+    On a busy machine, reading all of /proc/net/tcp takes longer than a node waits for its handshake.
+
+    Raises: EOFError: that socket is gone.
+    """
+    host, ports = socket.inet_aton("127.0.0.1"), (connection.getpeername()[1], connection.getsockname()[1])
+    request = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, 0xFFFFFFFF)
+    request += struct.pack("!HH16s16s4x", *ports, host, host) + b"\xff" * 8
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHH8x", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        reply = kernel.recv(4096)
+    if struct.unpack_from("=H", reply, 4)[0] != SOCK_DIAG_BY_FAMILY:
+        raise EOFError
+    return struct.unpack_from("=I", reply, 84)[0]
 
 
 def read_frame(source: socket.socket) -> bytes:
