@@ -200,7 +200,7 @@ def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.cannot_start:
             continue
-        if status.recovering is not None:
+        if status.recovering is not None and not must_retire(facts.now, status):  # waiting does not help a fenced node
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
         elif facts.now.absence(status.node_id) is Absence.NOT_ADMITTED and not facts.now.is_new_incarnation(status):

@@ -11,7 +11,7 @@ from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
-from raftctl.checks.recovery_advice import to_restore_quorum
+from raftctl.checks.recovery_advice import for_older_copy, must_retire, to_restore_quorum
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import KeyValueCounts, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
@@ -172,7 +172,13 @@ def enough_space(observed: Observation, target: int) -> Finding:
     )
 
 
-def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) -> Finding:
+def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, *, retires: bool = False) -> Finding:
+    """Check that no other run is in progress.
+
+    Args:
+        retires: The runbook sets outdated data aside. A node with such data is fenced, so it never ends
+            its recovery by itself, and that recovery is no sign of another run.
+    """
     found: list[str] = []
     hint: Hint = ""
     if lock_holder is not None:
@@ -183,13 +189,15 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
         found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
         hint = hint or Advice("unless another rejoin is in progress", Command("allow-next-revert", to=target, no_allow=True))
     status = observed.status(target)
-    if status is not None and status.recovering is not None and not status.cannot_start:
+    is_fenced = status is not None and must_retire(observed, status)
+    if status is not None and status.recovering is not None and not status.cannot_start and not (retires and is_fenced):
         found.append(f"node {target} is recovering up to {status.recovering.until}")
-        hint = hint or Advice(
+        wait = Advice(
             "to wait for the node to recover by itself",
             Command("health", wait=True),
             "to start over, add --override no-lock",
         )
+        hint = hint or (for_older_copy(observed, target) if is_fenced else wait)
     threshold = "no other run is in progress on this cluster"
     return finding("no-lock", not found, ", ".join(found) or "no run is in progress", threshold, hint=hint, overridable=True)
 

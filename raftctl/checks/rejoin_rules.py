@@ -186,7 +186,7 @@ def blank_rules(
         quorum_without_target(observed, target),
         snapshot_or_log(observed, target),
         _blank_space(observed, target, starts=starts),
-        no_lock(observed, target, lock_holder),
+        no_lock(observed, target, lock_holder, retires=retires),
     ]
 
 

@@ -211,6 +211,7 @@ class RejoinCluster(FakeCluster):
         if is_named:
             self.retired[node]["retired-20260101T120000Z"] = {"last_log": None, "until": None, "reason": "older copy"}
             self.lose(node)
+            self.nodes[node]["recovering"] = None
         return self.done(node, "retire", "the old data is kept", changed=is_named)
 
     def _retired(self, node: int, _body: Json) -> httpx.Response:

@@ -510,6 +510,17 @@ def test_a_wiped_node_that_is_fenced_kept_its_vote_and_is_no_older_copy(cluster:
     assert ["no-lock"] == raftctl(f"{LINE} -o json", code=5).error["rule_ids"]
 
 
+def test_a_fenced_node_that_recovers_in_vain_is_rebuilt_as_advised(cluster: RejoinCluster, raftctl):
+    """The node has learned from the leader that its log lacks entries, and the leader sends it none."""
+    cluster.target(3).update(state="reverted")
+    cluster.nodes[3].update(recovering={"until": log_id(90), "reason": "its log lacks entries that it had acknowledged"})
+    findings = raftctl("doctor -o json", code=10).data["findings"]
+    assert {one["fix"] for one in findings if one["node"] == 3} == {"raftctl rejoin-node 3 --blank"}
+    assert raftctl(f"{LINE} -o json", code=5).error["hint"] == "raftctl rejoin-node 3 --blank"
+    raftctl(BLANK)
+    assert (["b" * 32], 1) == (cluster.incarnations[3], len(cluster.retired[3]))
+
+
 def test_a_directory_that_was_moved_away_is_not_reported_as_present(cluster: RejoinCluster, raftctl):
     cluster.nodes[3].update(state="shutdown", fatal="whatever it says", fatal_code="directory_gone")
     hint = raftctl(f"{BLANK} -o json", code=5).error["hint"]
