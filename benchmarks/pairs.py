@@ -75,7 +75,7 @@ def main() -> int:
     parser.add_argument("--action", choices=["put", "get"], default="put", help="what is measured (default put)")
     parser.add_argument("--rounds", type=int, default=12, help="in each epoch (default 12)")
     parser.add_argument("--epochs", type=int, default=2, help="how often the clusters are started (default 2)")
-    parser.add_argument("--seconds", type=float, default=1.0, help="of each turn (default 1)")
+    parser.add_argument("--seconds", type=at_least_one, default=1, help="of each turn (default 1)")
     options = parser.parse_args()
     for clone in options.clones:
         if not (clone / "raft_engine").is_dir():
