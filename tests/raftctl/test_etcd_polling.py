@@ -87,6 +87,21 @@ def digests(hash_of):
     return client_of(replies).digests([1, 2], None, wait_s=1.0)
 
 
+def test_a_longer_request_timeout_holds_for_every_request(monkeypatch):
+    replies, limits = Replies({"m1": 90, "m2": 90}), {}
+    client = EtcdClient(replies, poller(replies, "m1"), request_timeout_s=30.0, poll_timeout_s=30.0)
+    read = replies.read
+
+    def noting(url, method, request=b"", *, within_s):
+        limits[method] = within_s
+        return read(url, method, request, within_s=within_s)
+
+    monkeypatch.setattr(replies, "read", noting)
+    client.observe()
+    client.heartbeat(wait_s=0.0)
+    assert limits["KV/Range"] == 30.0
+
+
 def test_a_learner_that_is_ahead_does_not_hide_the_members():
     seen = observe(Replies({"m1": 88, "m2": 88, "m3": 90}), "m1", "m2", "m3")
     assert [status.node_id for status in seen.statuses] == [1, 2, 3]

@@ -39,6 +39,7 @@ _POLL_S: Final = 1.0
 _TRIES_MAX: Final = 4
 """The most attempts to compare hashes. A compaction between two replies makes their hashes incomparable."""
 _CALL_S: Final = 5.0
+"""The least time limit of a request that is not a status poll. A longer `--request-timeout` replaces it."""
 _REWRITE_S: Final = 600.0
 """The time limit for compaction and defragmentation, which process the whole database."""
 _ELECTED_S: Final = 30.0
@@ -56,6 +57,7 @@ class EtcdClient:
         self._poller = poller
         self.identity = poller.identity
         self._request_timeout_s = request_timeout_s
+        self._call_s = max(_CALL_S, request_timeout_s)
         self._poll_timeout_s = poll_timeout_s
         self._seen: Observation | None = None
 
@@ -94,7 +96,7 @@ class EtcdClient:
     def heartbeat(self, *, wait_s: float) -> ActionReply:
         """Send a linearizable read to the leader, which makes the leader contact a quorum."""
         leader = self._leader()
-        self._ask(leader.node_id, "KV/Range", encode({1: b"\0", 3: 1, 8: 1}), max(wait_s, _CALL_S))
+        self._ask(leader.node_id, "KV/Range", encode({1: b"\0", 3: 1, 8: 1}), max(wait_s, self._call_s))
         return _done("heartbeat", leader, f"a quorum confirmed that node {leader.node_id} leads term {leader.term}")
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
@@ -309,7 +311,7 @@ class EtcdClient:
         others = observed.up_without(node)
         if leader.node_id != node or not others:
             return leader
-        self.transfer_leader(best_successor(observed, others), expect=None, wait_s=_CALL_S)
+        self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
         again = poll(_ELECTED_S)
         while (now := self.observe().leader) is None or now.node_id == node:
             if not again():
@@ -450,20 +452,20 @@ class EtcdClient:
         return self._leader()
 
     def _read(self, method: str, request: bytes = b"") -> bytes:
-        return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=_CALL_S)
+        return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=self._call_s)
 
     def _change(self, method: str, request: bytes, wait_s: float = 0.0) -> bytes:
         url = self._poller.urls[self._leader().node_id]
-        return self._channels.change(url, method, request, within_s=max(wait_s, _CALL_S))
+        return self._channels.change(url, method, request, within_s=max(wait_s, self._call_s))
 
-    def _ask(self, node: int, method: str, request: bytes = b"", within_s: float = _CALL_S) -> bytes:
+    def _ask(self, node: int, method: str, request: bytes = b"", within_s: float | None = None) -> bytes:
         """Return the reply of this member.
 
         Raises:
             CtlError: `other_node` if a different member has replied.
         """
         url = self._poller.urls[node]
-        reply = self._channels.read(url, method, request, within_s=within_s)
+        reply = self._channels.read(url, method, request, within_s=self._call_s if within_s is None else within_s)
         if (member := header_of(reply).member) and self._poller.numbers.get(member) != node:
             hint = "make the members' own addresses reachable, or give the context one endpoint for each member"
             raise CtlError("other_node", f"{url} leads to the member {member:x}, not to node {node}", hint=hint)
