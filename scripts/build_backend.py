@@ -13,7 +13,6 @@ import importlib.util
 import json
 import os
 import platform
-import re
 import shlex
 import shutil
 import subprocess
@@ -49,8 +48,6 @@ REASON = "RAFT_ENGINE_PLAIN_BECAUSE"
 DIRECTORY = "RAFT_ENGINE_BUILD_DIRECTORY"
 """How setup.py learns where the C source belongs."""
 MYPY = "mypy>=2.5,<3"
-TYPED = ("httptools", "msgspec", "starlette", "uvicorn", "uvloop")
-"""Dependencies whose types the compiler needs, or which the compiled modules import."""
 MACHINES = ("x86_64", "aarch64")
 """Those for which mypy's own dependencies can be installed without compiling Rust."""
 LOAD = """
@@ -87,7 +84,8 @@ def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
     if obstacle():
         return required
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
-    return [*required, MYPY, *(each for each in dependencies if re.split(r"[^\w-]", each)[0] in TYPED)]
+    # The compiler needs the types of dependencies, and the compiled modules are loaded with all that they import.
+    return [*required, MYPY, *dependencies]
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Settings = None) -> str:

@@ -153,8 +153,9 @@ def test_the_reason_reaches_the_terminal_although_the_installer_hides_the_output
 
 
 @needs_a_compiler
-def test_compiling_requires_mypy_and_the_dependencies_whose_types_it_reads(clone: Path):
-    assert call(clone, "get_requires_for_build_wheel").stdout.splitlines()[-1] == "['mypy>=2.5,<3', 'msgspec>=0.19']"
+def test_compiling_requires_mypy_and_every_dependency(clone: Path):
+    required = call(clone, "get_requires_for_build_wheel").stdout.splitlines()[-1]
+    assert required == "['mypy>=2.5,<3', 'msgspec>=0.19', 'rich']"
 
 
 @pytest.mark.exhaustive
