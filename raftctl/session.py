@@ -13,7 +13,7 @@ from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
-from raftctl.client.context_members import context_with, follow_members
+from raftctl.client.context_members import addresses_in, context_with, follow_members
 from raftctl.client.etcd.connecting import connect
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
@@ -82,6 +82,8 @@ class Session:
         self.dispatch: Callable[[Invocation, Sequence[str]], int] | None = None
         """Parses a command line and calls its command."""
         self._first_seen: Observation | None = None
+        self.members_before_run: Mapping[str, str] = {}
+        """The members' addresses at the start of the interrupted run that this command continues."""
 
     def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
         """Run another command as if it had been typed after `flags`. Return that command's session and error."""
@@ -154,10 +156,13 @@ class Session:
         The command has already succeeded, so a failure is only a warning.
         """
         name = self.settings.context_name
-        if self.changes.has_changed_members and self._first_seen and name and self.settings.endpoints_are_of_context:
+        before = self.members_before_run
+        if not before and self.changes.has_changed_members and self._first_seen:
+            before = addresses_in(self._first_seen)
+        if before and name and self.settings.endpoints_are_of_context and not self.flags.dry_run:
             self.deadline.restart()
             try:
-                follow_members(name, self._first_seen, self.client.observe())
+                follow_members(name, before, addresses_in(self.client.observe()))
             except CtlError as error:
                 self.output.warn(
                     f"the endpoints of the context were not updated: {error.message}",

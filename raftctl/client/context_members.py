@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 import msgspec
@@ -13,7 +14,12 @@ from raftctl.config.settings import Settings, urls_in
 from raftctl.errors import CtlError
 
 
-def follow_members(context: str, before: Observation, after: Observation) -> None:
+def addresses_in(observed: Observation) -> dict[str, str]:
+    """Return the management URL of each member by its id, in the form that a journal holds."""
+    return {str(node): address.management for node, address in sorted(observed.membership.nodes.items())}
+
+
+def follow_members(context: str, before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Update a context with the addresses that the members have after a change.
 
     Raises:
@@ -22,7 +28,7 @@ def follow_members(context: str, before: Observation, after: Observation) -> Non
     from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
     entry = read_config().contexts.get(context)
-    if entry is not None and after.membership.nodes and _following(entry, before, after) != entry:
+    if entry is not None and after and _following(entry, before, after) != entry:
         change_context(context, lambda now: _following(now, before, after))
 
 
@@ -40,22 +46,19 @@ def context_with(settings: Settings) -> str | None:
     return None
 
 
-def _following(entry: ContextEntry, before: Observation, after: Observation) -> ContextEntry:
+def _following(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, str]) -> ContextEntry:
     """Return the context with the members' new addresses in place of the addresses that they had before a change.
 
     Other endpoints stay, such as a balancer. A context that names no member directly gets no member
     addresses.
     """
-    old, new = before.membership.nodes, after.membership.nodes
-    changed = [node for node in old if node not in new or old[node].management != new[node].management]
-    gone = {host_and_port(old[node].management) for node in changed} - {
-        host_and_port(one.management) for one in new.values()
-    }
+    changed = [node for node in old if old[node] != new.get(node)]
+    gone = {host_and_port(old[node]) for node in changed} - set(map(host_and_port, new.values()))
     places = {text: {host_and_port(url) for url in urls_in(text)} for text in entry.endpoints}
     named = {place for some in places.values() for place in some}
-    if named.isdisjoint(host_and_port(one.management) for one in (*old.values(), *new.values())):
+    if named.isdisjoint(map(host_and_port, (*old.values(), *new.values()))):
         return entry
-    arrived = [one.management for node, one in sorted(new.items()) if node not in old or node in changed]
+    arrived = [url for node, url in new.items() if node not in old or node in changed]
     endpoints = [text for text, some in places.items() if not some <= gone]
     endpoints += [url for url in arrived if url and host_and_port(url) not in named]
-    return msgspec.structs.replace(entry, endpoints=tuple(endpoints or (one.management for one in new.values())))
+    return msgspec.structs.replace(entry, endpoints=tuple(endpoints or new.values()))

@@ -29,6 +29,7 @@ from raftctl.actions.settling import Settling
 from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.checks.runs import command_of
+from raftctl.client.context_members import addresses_in
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -77,6 +78,7 @@ def start(session: Session, runbook: Runbook) -> None:
         if own or (runbook.happens_once and not session.explains):
             observed = session.seen or session.client.observe()
             own = [file for file in own if _is_of_cluster(session, file, observed, by_name=runbook.replaces_cluster)]
+            session.members_before_run = own[0].began.get("addresses", {}) if own else {}
             past = visible_past_runs(session, observed) if observed.statuses else []
             if _is_done_already(session, runbook, observed, own, past):
                 return
@@ -384,6 +386,7 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "context": session.settings.context_name,
         "endpoints": list(session.settings.endpoints),
         "members": [node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
+        "addresses": addresses_in(session.seen) if session.seen and not isinstance(session.client, EtcdClient) else {},
         "node": plan.node,
         "tier": plan.tier,
         "reason": session.flags.reason,
@@ -538,6 +541,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
             _is_over(session, runbook, journal, file, undo=undo)
             return
         observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
+        session.members_before_run = file.began.get("addresses", {})
         progress = file.progress
         lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
         run = Run(session, runbook, journal, lock, progress, _overrides(session, file))

@@ -219,7 +219,7 @@ class Subject(abc.ABC):
                 if not self.is_automatic:
                     self.resume_runs(machine)
             else:
-                raise AssertionError(f"doctor --fix does not heal the cluster\n{ran.transcript()}")
+                raise AssertionError(f"doctor --fix does not heal the cluster\n{ran.stdout}{ran.stderr}")
         self.check_healed()
         shutil.rmtree(self.cluster.directory / "colleague", ignore_errors=True)
 

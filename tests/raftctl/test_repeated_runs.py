@@ -14,6 +14,7 @@ from raftctl.advice import Command
 from raftctl.checks.advice import NOT_YET
 from raftctl.checks.runs import command_of
 from raftctl.client.cluster_client import _READ_THAT_NEEDS
+from raftctl.config.file import read_config
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.past_runs import PAST_RUNS_KEY
 from tests.messages import mentions
@@ -133,6 +134,16 @@ def test_a_replacement_that_a_colleague_has_finished_is_done(raftctl, killer, co
         killer.kills(line, "after membership/learners")
         colleague(f"{line} --override no-lock")
         assert raftctl(f"{line} -o json").data["changed"] is False
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_the_context_follows_a_change_of_members_that_an_interrupted_run_has_made(raftctl, killer, is_repeated):
+    line = f"replace-node 3 --with {NEW} {YES}"
+    with OperationsCluster().serving():
+        killer.kills(line, "after membership/voters")
+        killer.again()
+        raftctl(line) if is_repeated else killer.go_on("resume")
+    assert [url[-1] for url in read_config().contexts["demo"].endpoints] == ["1", "2", "4"]
 
 
 def test_a_blank_rejoin_that_is_done_may_be_repeated_on_any_machine(cluster, raftctl, colleague):
