@@ -87,7 +87,9 @@ def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch):
 
     Commands for it are built once, as building takes as long as running. Tests without a cluster
     load them on demand, as the program does. Journals are not synced, as no machine crashes here.
+    A fake node answers a probe at once, so a pause of the test's process must not make it seem slow.
     """
+    monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", 600)
     monkeypatch.setattr(program, "root", lambda: ROOT)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
     with getattr(request.module, "CLUSTER", FakeCluster)().serving() as fake:

@@ -50,6 +50,7 @@ def cluster(cluster, clock, hanging, monkeypatch):
         if node_of(request) in hanging:
             never(request)
 
+    monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", ALONE_S)
     cluster.never = never
     cluster.hooks.append(hang)
     for module in ("discovery", "endpoint_selection", "parallel"):
