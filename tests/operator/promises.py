@@ -358,7 +358,10 @@ def _drain(world, command):
     node, undoes = command.node, command.has("--undo")
 
     def is_so(metrics):
-        return metrics.runtime_flags.enable_elect == undoes and (undoes or metrics.state is not ServerState.LEADER)
+        leads = (
+            metrics.state is ServerState.LEADER and metrics.term == world.leader().term
+        )  # else it has yet to learn of its successor
+        return metrics.runtime_flags.enable_elect == undoes and (undoes or not leads)
 
     effects = {f"node {node} is {'not ' * undoes}drained": holds(world, node, is_so)}
     is_sound = node in world.members if undoes else _may_be_away(world, node)
