@@ -96,6 +96,11 @@ _SELECT_NEIGHBOURS: Final = (
     "SELECT key, value, revision, crc FROM items WHERE key < ? ORDER BY key DESC LIMIT 1",
     "SELECT key, value, revision, crc FROM items WHERE key > ? ORDER BY key LIMIT 1",
 )
+_COMPARED_PER_STATEMENT: Final = 512
+_COUNT_MATCHES: Final = (
+    f"SELECT count(*) FROM (VALUES {', '.join(['(?, ?)'] * _COMPARED_PER_STATEMENT)}) "  # noqa: S608 (placeholders only)
+    "CROSS JOIN items ON key = column1 AND revision = column2"
+)
 _ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
 _ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
 _SELECT_REMEMBERED: Final = "SELECT number, key, fingerprint, result, crc FROM remembered"
@@ -362,6 +367,23 @@ class Database:
             return None
         value, revision, crc = row
         return checked_item(key, value, revision, crc, self.path)
+
+    def confirms_revisions(self, wanted: Sequence[Field]) -> bool:
+        """Return whether each key has its revision. After an error the answer is False, and `get` raises that error.
+
+        Args:
+            wanted: Keys and revisions in turn.
+        """
+        step = 2 * _COMPARED_PER_STATEMENT
+        with suppress(*ERRORS, OSError, RaftError), self._reader.lock:
+            connection = self._reader.connection()
+            for start in range(0, len(wanted), step):
+                part = wanted[start : start + step]
+                if 2 * connection.execute(_COUNT_MATCHES, [*part, *[None] * (step - len(part))]).get != len(part):
+                    return False
+            self.check_last_page()
+            return True
+        return False
 
     def _check_neighbours(self, key: bytes) -> None:
         """Verify the two keys between which a search has ended.

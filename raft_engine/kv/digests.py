@@ -132,8 +132,8 @@ class Digests:
                 self._give_up(digest)
             self._changed.notify_all()
 
-    def mark(self, view: View, value: str = "", *, view_s: float = 0.0) -> None:
-        """Add a mark; if there are too many, drop the oldest.
+    def mark(self, view: View, value: str = "", *, view_s: float = 0.0) -> Digest:
+        """Add a mark and return its digest; if there are too many, drop the oldest.
 
         Args:
             view: The state at the mark.
@@ -153,6 +153,7 @@ class Digests:
             self._wake()
         if self.on_mark is not None:
             self.on_mark(newest)
+        return newest
 
     def ask(self, index: LogIndex) -> Digest | None:
         """Request and return the digest of the mark at `index`.

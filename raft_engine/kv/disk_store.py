@@ -43,7 +43,6 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -52,17 +51,17 @@ import msgspec
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.errors import Damaged, Panicked, RaftError, SnapshotDeferred, Stopped
 from raft_engine.kv.building import build_database
-from raft_engine.kv.commands import Result
+from raft_engine.kv.commands import Result, WireOperation
 from raft_engine.kv.connections import REBUILD_HINT, WHEEL_HINT
 from raft_engine.kv.conversion import CONVERTING_NAME, Converter
-from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Numbered, Pinned, new_format
+from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Field, Numbered, Pinned, new_format
 from raft_engine.kv.disk_view import DiskView, open_view
-from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database
+from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.listing import Lister, Span, changes_from
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.salvage import salvage
-from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
+from raft_engine.kv.store import MANY_OPERATIONS, REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.backup_format import LeftOut
@@ -203,7 +202,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
         self._held: list[weakref.ref[HeldDatabase]] = []
         self._checked: tuple[LogId, str] | None = None
-        """The last entry and the digest of the file that was checked last."""
+        """The last entry of the file that was checked last, and its digest if that is known."""
         self._failure: RaftError | None = None
         self._on_failure: Callable[[RaftError], None] | None = None
         self._is_closed = False
@@ -295,6 +294,18 @@ class DiskStore(KeyValueStore, SendsFile):
             with self._gate:
                 self._changed.notify_all()
         return results
+
+    def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:
+        """Wait until the applied entries are in the database, if clients write or the layers are nearly full.
+
+        A deletion takes little room in a layer, but as long to write as a put. So a layer full of
+        deletions would keep the writing thread busy for seconds.
+        """
+        with self._gate:
+            if are_active or self._is_beyond((LAYER_BYTES + SLOWING_BYTES) // 2):
+                wanted, self._is_urgent = self.last_applied, True
+                self._changed.notify_all()
+                self._changed.wait_for(lambda: self._durable >= wanted or self._failure is not None, within_s)
 
     def snapshot(self) -> Iterator[bytes]:
         with self._gate:
@@ -390,8 +401,8 @@ class DiskStore(KeyValueStore, SendsFile):
     def hold_file(self) -> HeldDatabase:
         """Return the database file for a snapshot transfer.
 
-        Once the file is sent, its digest is computed like the digest of a mark, so that it can be
-        compared with the receiver's digest.
+        While the file is sent, it is verified and its digest is computed like the digest of a mark, so
+        that it can be compared with the receiver's digest.
 
         Raises:
             Damaged: The store is known to be damaged.
@@ -403,10 +414,10 @@ class DiskStore(KeyValueStore, SendsFile):
             raise SnapshotDeferred("the database is not converted to the new format yet")
         with self._gate:
             is_in_file = self._after_commit(Database.complete_file)
-            for_digest = self._add_view(self.last_applied)
+            for_digest = self._add_view(self.last_applied, checks_structure=True)
             view = self._view(self.last_applied)
             held = HeldDatabase(
-                self._now.database, view, is_in_file, self._files, partial(self._digests.mark, for_digest), self.digest_view
+                self._now.database, view, is_in_file, self._files, for_digest, self._digests.mark, self.digest_view
             )
             self._held = [*(reference for reference in self._held if reference() is not None), weakref.ref(held)]
         return held
@@ -414,10 +425,17 @@ class DiskStore(KeyValueStore, SendsFile):
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
         self._checked = last_log_id, check_database(path, last_log_id, progress, self._cluster_id())
 
+    def accept_verified_file(self, path: Path, last_log_id: LogId) -> None:
+        """Take the place of `check_file` for a file that its sender has checked, and whose pages have arrived intact."""
+        check_identity(path, last_log_id, self._cluster_id())
+        self._checked = last_log_id, ""
+
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         self._replace_by(path)
         if self._checked is not None and self._checked[0] == last_log_id:
-            self._digests.mark(DiskView(last_log_id, self.known_damage), self._checked[1])
+            with self._gate:
+                view = DiskView(last_log_id, self.known_damage) if self._checked[1] else self._view(last_log_id)
+                self._digests.mark(view, self._checked[1])
 
     def _after_commit(self, job: Callable[[Database], T]) -> Future[T]:
         """Let the writing thread call `job` when it has committed the newest layer."""
@@ -483,12 +501,15 @@ class DiskStore(KeyValueStore, SendsFile):
                 raise
             else:
                 now.read.keep(key, found)
-                if time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk():
-                    self.is_slow, self._quick_reads = True, 0
-                elif self.is_slow:
-                    self._quick_reads += 1
-                    self.is_slow = self._quick_reads < QUICK_READS
+                has_waited = time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk()
+                if has_waited or self.is_slow:
+                    self._note_reads(1, has_waited=has_waited)
                 return found
+
+    def _note_reads(self, count: int, *, has_waited: bool) -> None:
+        """Update `is_slow` after reads from the database."""
+        self._quick_reads = 0 if has_waited else self._quick_reads + count
+        self.is_slow = has_waited or (self.is_slow and self._quick_reads < QUICK_READS)
 
     def is_cached(self, key: bytes) -> bool:
         now = self._now
@@ -594,6 +615,30 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _find(self, key: bytes) -> Item | None:
         return self.get(key)
+
+    def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
+        """Let SQLite compare the revisions of the keys that have no waiting change.
+
+        The comparison reads no values, and so verifies pages but not rows. It can only confirm that
+        all of these conditions hold. After any other outcome, every condition is checked by `get`.
+        """
+        now, keys = self._now, {operation.key for operation in operations}
+        waiting = {key for layer in now.layers for key in layer.items.keys() & keys}
+        stored: list[Field] = []
+        others = []
+        for operation in operations:
+            if operation.condition is None:
+                continue
+            if operation.condition > 0 and operation.key not in waiting:
+                stored += (operation.key, operation.condition)
+            else:
+                others.append(operation)
+        if not self.verifies_absence or len(stored) < MANY_OPERATIONS:
+            return operations
+        blocks = blocks_read()
+        is_confirmed = now.database.confirms_revisions(stored)
+        self._note_reads(len(stored) // 2, has_waited=blocks_read() > blocks)
+        return others if is_confirmed else operations
 
     def _change(self, changes: dict[bytes, Item | None]) -> None:
         layer = self._now.layers[0]

@@ -23,12 +23,12 @@ class DiskView:
 
     Args:
         damage: Records the damage that a read finds.
-        checks_structure: Whether `blocks` also verifies the structure of the whole file.
+        checks_structure: Whether `blocks` also verifies the structure of the whole file, after the rows.
     """
 
     def __init__(self, last_applied: LogId, damage: KnownDamage, *, checks_structure: bool = False) -> None:
         self.damage = damage
-        self._checks_structure = checks_structure
+        self.checks_structure = checks_structure
         self._last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
         self._finalizer = weakref.finalize(self, _release, self._pinned)
@@ -51,13 +51,20 @@ class DiskView:
         return self.pinned.remembered_count
 
     @property
+    def share_read(self) -> float:
+        """The share of the keys that `blocks` has yielded."""
+        if not self._pinned.done() or self._pinned.cancelled() or self._pinned.exception():
+            return 0.0
+        return self.pinned.read_count / max(1, self.key_count)
+
+    @property
     def is_open(self) -> bool:
         return self._finalizer.alive
 
     def blocks(self) -> Iterator[Block]:
         with self.damage.recording():
             yield from self.pinned.blocks()
-            if self._checks_structure:
+            if self.checks_structure:
                 self.pinned.check_structure()
 
     def remembered(self) -> Iterator[Remembered]:

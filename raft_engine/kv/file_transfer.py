@@ -3,8 +3,13 @@
 After a complete checkpoint the file holds the whole state, and a read transaction that begins then
 keeps the file unchanged: later commits stay in the write-ahead log. If an older view prevents that
 checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent. Without
-the space for that copy, the transfer goes on until the store revokes its view. The receiver
-verifies every page.
+the space for that copy, the transfer goes on until the store revokes its view.
+
+No file is installed before all of its pages, rows and structure are verified. The receiver verifies
+the pages as they arrive. A page that is old or misplaced has a valid checksum, so the rows and the
+structure need a read in the order of the keys, which is possible only in a complete file. The sender
+has that file, and reads it during the transfer if it is large. Unless the sender is done in time,
+the receiver reads its own copy.
 Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
 """
 
@@ -13,9 +18,9 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Callable
-from concurrent.futures import Future
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -23,9 +28,11 @@ from urllib.parse import quote
 import apsw
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.common.pacer import paced
+from raft_engine.common.pacer import DEMAND, paced
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
+from raft_engine.kv.connections import has_checksums
 from raft_engine.kv.database import Database, Pinned, require_cluster, tables_of
+from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.stream import digest_steps
 from raft_engine.storage.bulk_space import require_space
@@ -34,6 +41,20 @@ from raft_engine.storage.gradual_delete import free
 from raft_engine.types.log_id import LogId
 
 COPY_SUFFIX: Final = ".tmp"
+LARGE_FILE_BYTES: Final = 256 * 1024 * 1024
+"""A smaller file is sent long before a check could end, so the check would only slow the transfer down."""
+CHECKED_FROM_BYTES: Final = 8 * 1024 * 1024
+"""The sender begins its check after this many bytes, so a receiver that lacks space causes no check."""
+_WORTH_WAITING: Final = 0.5
+_WAIT_S: Final = 0.05
+_PAGE_SIZE_AT: Final = slice(16, 18)
+_PAGE_BYTES_MIN: Final = 512
+_LOCK_PAGE_AT: Final = 1024**3
+"""SQLite never writes the page at this offset."""
+_COUNT_INTACT: Final = """
+    WITH RECURSIVE pages(at) AS (SELECT 0 WHERE ?3 UNION ALL SELECT at + ?2 FROM pages WHERE at + ?2 < ?3)
+    SELECT count(*) FROM pages
+    WHERE at = ?4 OR (verify_checksum(substr(?1, at + 1, ?2)) AND substr(?1, at + ?2 - 7, 8) != zeroblob(8))"""
 _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
     "WHERE name NOT GLOB 'sqlite_stat[14]' ORDER BY name"
@@ -49,7 +70,8 @@ class HeldDatabase:
 
     Args:
         is_in_file: Whether the checkpoint before `view` was complete, once that is known.
-        on_read: Called once, when the transfer no longer needs the view.
+        for_digest: A second view of the same state.
+        mark: Begins to compute the digest of a view.
         check: Begins a check of the whole database.
     """
 
@@ -59,14 +81,18 @@ class HeldDatabase:
         view: DiskView,
         is_in_file: Future[bool],
         files: Files,
-        on_read: Callable[[], None],
+        for_digest: DiskView,
+        mark: Callable[[DiskView], Digest],
         check: Callable[[], object],
     ) -> None:
         self._database = database
         self._view = view
         self._is_in_file = is_in_file
         self._files = files
-        self._on_read: Callable[[], None] | None = on_read
+        self._for_digest = for_digest
+        self._mark = mark
+        self._digest: Digest | None = None
+        self._is_waiting = False
         self._check = check
         self._lock = threading.Lock()
         self._size = 0
@@ -86,8 +112,19 @@ class HeldDatabase:
             raise
         return self._size
 
+    @property
+    def is_checked(self) -> bool:
+        """Whether all rows and the structure of the file are verified."""
+        value = None if self._digest is None else self._digest.value
+        is_clean = value is not None and value.done() and not value.cancelled() and value.exception() is None
+        return is_clean and self._for_digest.checks_structure
+
     def read(self, offset: int, count: int) -> bytes:
+        if offset + count >= self._size and not self._may_end() and offset + 1 < self._size:
+            count = 1  # the receiver still sees progress
         with self._lock:
+            if offset + count >= (CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size):
+                self._begin_digest()
             try:
                 if self._copy is not None:
                     return self._files.pread(self._copy, count, offset)
@@ -98,9 +135,22 @@ class HeldDatabase:
                 raise StorageError(
                     f"the database cannot be read: {error.strerror}", path=str(self._database.path)
                 ) from error
-            if offset + count >= self._size:
-                self._report_read()
             return data
+
+    def _may_end(self) -> bool:
+        """Return whether to send the end of the file.
+
+        A check that is half done, and is not slowed down much by clients, ends sooner than the receiver's
+        check would. So it is worth waiting for. Any other check is left to the receiver.
+        """
+        digest, view = self._digest, self._for_digest
+        if digest is not None and digest.is_over:
+            return True
+        self._is_waiting |= view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1
+        if digest is not None and self._is_waiting:
+            return not wait([digest.value], _WAIT_S).not_done
+        view.checks_structure = False
+        return True
 
     def close_rejected(self) -> None:
         """Close the file, which the receiver has found damaged, and let the store look for that damage."""
@@ -118,7 +168,9 @@ class HeldDatabase:
     def close(self) -> None:
         with self._lock:
             self._view.close()
-            copy, self._copy, self._on_read = self._copy, None, None
+            if self._digest is None:
+                self._for_digest.close()
+            copy, self._copy = self._copy, None
         if copy is not None:
             with suppress(OSError):  # the file has no name, so nothing is left behind
                 free(self._files, copy)
@@ -161,16 +213,66 @@ class HeldDatabase:
                         self._copy, self._size = descriptor, files.size(descriptor)
                         descriptor = -1
                         self._view.close()
-                        self._report_read()
+                        self._begin_digest()
             finally:
                 if descriptor >= 0:
                     files.close(descriptor)
                 files.unlink(path)
 
-    def _report_read(self) -> None:
-        on_read, self._on_read = self._on_read, None
-        if on_read is not None:
-            on_read()
+    def _begin_digest(self) -> None:
+        if self._digest is None and self._for_digest.is_open:
+            self._digest = self._mark(self._for_digest)
+
+
+class ArrivingPages:
+    """Verifies the page checksums of a database file while the file arrives."""
+
+    def __init__(self) -> None:
+        self._page_bytes = 0
+        self._verified_bytes = 0
+        self._rest = b""
+        self._is_doubtful = True
+
+    @property
+    def are_intact(self) -> bool:
+        """Whether the bytes so far are whole pages with valid checksums, none of them a page of zeros."""
+        return not (self._is_doubtful or self._rest)
+
+    def add(self, offset: int, data: bytes) -> None:
+        """Verify the next bytes. Offset 0 begins a new file."""
+        if offset == 0:
+            self._page_bytes, self._verified_bytes, self._rest, self._is_doubtful = 0, 0, b"", not has_checksums()
+        self._is_doubtful |= offset != self._verified_bytes + len(self._rest)
+        if self._is_doubtful:
+            return
+        data = self._rest + data
+        page = self._page_bytes = self._page_bytes or max(int.from_bytes(data[_PAGE_SIZE_AT]), _PAGE_BYTES_MIN)
+        whole = len(data) - len(data) % page
+        with closing(apsw.Connection(":memory:")) as connection:
+            found = connection.execute(_COUNT_INTACT, (data, page, whole, _LOCK_PAGE_AT - self._verified_bytes)).get
+        self._is_doubtful = found * page != whole
+        self._verified_bytes, self._rest = self._verified_bytes + whole, data[whole:]
+
+
+@contextmanager
+def _expected(path: Path, last_log_id: LogId, cluster_id: str) -> Iterator[Pinned]:
+    """Yield a view of a file that nothing else has open, if the file has the right tables, entry and cluster."""
+    with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
+        if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
+            raise Damaged("the database has other tables than those of a key-value store", path=str(path))
+        if pinned.last_applied != last_log_id:
+            raise Damaged(
+                f"the database holds the state after entry {pinned.last_applied}, but entry {last_log_id} was expected",
+                path=str(path),
+            )
+        require_cluster(pinned.meta, cluster_id, path)
+        yield pinned
+
+
+def check_identity(path: Path, last_log_id: LogId, cluster_id: str) -> None:
+    """Do the checks of `check_database` that need no complete read."""
+    with _expected(path, last_log_id, cluster_id):
+        pass
 
 
 def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], None], cluster_id: str = "") -> str:
@@ -184,15 +286,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
         NewerFormat: A later version wrote the data.
         StorageFailed: The disk failed.
     """
-    with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
-        if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
-            raise Damaged("the database has other tables than those of a key-value store", path=str(path))
-        if pinned.last_applied != last_log_id:
-            raise Damaged(
-                f"the database holds the state after entry {pinned.last_applied}, but entry {last_log_id} was expected",
-                path=str(path),
-            )
-        require_cluster(pinned.meta, cluster_id, path)
+    with _expected(path, last_log_id, cluster_id) as pinned:
         pinned.check_structure()
         steps = digest_steps(pinned)
         try:

@@ -50,6 +50,8 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 REMEMBERED_MAX: Final = 65536
 """The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
+MANY_OPERATIONS: Final = 128
+"""From this number of operations on, a store may check the conditions of a command together."""
 _FINGERPRINT_BYTES: Final = 16
 _NORMAL: Final = int(EntryKind.NORMAL)
 
@@ -113,6 +115,13 @@ class KeyValueStore(ABC):
                 last = entries[-1]
                 self.last_applied = LogId(last.term, last.node_id, last.index)
         return results
+
+    def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:  # noqa: B027 (nothing waits in memory)
+        """Wait between two entries of bulk work, so that the work does not make other writers wait.
+
+        Args:
+            are_active: Whether other clients are writing now.
+        """
 
     @abstractmethod
     def snapshot(self) -> Iterator[bytes]:
@@ -304,7 +313,7 @@ class KeyValueStore(ABC):
         return Applied(entry.term, entry.node_id, entry.index)
 
     def _failed_condition(self, operations: Sequence[WireOperation]) -> ConditionFailed | None:
-        for operation in operations:
+        for operation in operations if len(operations) < MANY_OPERATIONS else self._in_doubt(operations):
             condition = operation.condition
             if condition is not None:
                 item = self._find(operation.key)
@@ -312,6 +321,10 @@ class KeyValueStore(ABC):
                 if revision != (None if condition == ABSENT else condition):
                     return ConditionFailed(operation.key, revision)
         return None
+
+    def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
+        """Return the operations in order, perhaps without those whose conditions are known to hold."""
+        return operations
 
     def _write(self, operations: Sequence[WireOperation], revision: LogIndex) -> None:
         """Execute a command whose conditions hold."""

@@ -13,10 +13,12 @@ Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; decision 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
+from pathlib import Path
 
 import msgspec
 
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.file_transfer import ArrivingPages
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.interface import DurableStateMachine, SendsFile, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
@@ -40,6 +42,7 @@ class Points:
     def __init__(self, state_machine: StateMachine, snapshots: SnapshotStorage) -> None:
         self._state_machine = state_machine
         self._snapshots = snapshots
+        self._pages = ArrivingPages()
         has_place = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
         self.are_kept = has_place and isinstance(state_machine, DurableStateMachine)
         self.file_format = state_machine.file_format if has_place and isinstance(state_machine, SendsFile) else ""
@@ -72,8 +75,17 @@ class Points:
             return 0, False  # the leader is asking which file format this node accepts, or must be told that it accepts none
         assert isinstance(machine, SendsFile)
         assert isinstance(self._snapshots, SnapshotFiles)
-        check_file = partial(machine.check_file, progress=progress)
-        return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file)
+
+        def check_file(path: Path, last_log_id: LogId) -> None:
+            if chunk.is_checked and self._pages.are_intact and isinstance(machine, DiskStore):
+                machine.accept_verified_file(path, last_log_id)
+            else:
+                machine.check_file(path, last_log_id, progress=progress)
+
+        on_data = self._pages.add if isinstance(machine, DiskStore) else None
+        return self._snapshots.receive(
+            meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file, on_data=on_data
+        )
 
     def complete(self, response: SnapshotChunkResponse) -> SnapshotChunkResponse:
         """Complete the response to a chunk with the file format that this node accepts, and with

@@ -132,7 +132,8 @@ class Shipments:
             shipment.is_reading = False
             if shipment.command is not None and shipment.sent_upto == offset:
                 shipment.sent_upto += len(data)
-                self._send(shipment.command, pace, offset, data)
+                is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
+                self._send(shipment.command, pace, offset, data, is_checked=is_checked)
             self._send_ahead(shipment, pace, chunk_bytes, chunks)
 
         shipment.is_reading = True
@@ -156,11 +157,11 @@ class Shipments:
 
         self._threads.run(work, done)
 
-    def _send(self, command: SendSnapshotChunk, pace: Pace, offset: int, data: bytes) -> None:
+    def _send(self, command: SendSnapshotChunk, pace: Pace, offset: int, data: bytes, *, is_checked: bool = False) -> None:
         done = offset + len(data) >= command.meta.size_bytes
         self._counters.messages[SnapshotChunk] += 1
         self._counters.snapshot_bytes_sent += len(data)
-        chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done)
+        chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done, is_checked)
         pace.in_time(len(data), lambda: self._transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:

@@ -63,6 +63,7 @@ _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 CheckFile = Callable[[Path, LogId], None]
+OnData = Callable[[int, bytes], None]
 
 
 class Rejection(NamedTuple):
@@ -285,10 +286,17 @@ class SnapshotFiles:
 
     @_writing
     def receive(
-        self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool, check_file: CheckFile | None = None
+        self,
+        meta: SnapshotMeta,
+        offset: int,
+        data: bytes,
+        *,
+        done: bool,
+        check_file: CheckFile | None = None,
+        on_data: OnData | None = None,
     ) -> tuple[int, bool]:
         """Store a part of a snapshot, as in `SnapshotStorage.receive`. For a point, the bytes are a
-        file that `check_file` verifies.
+        file that `check_file` verifies. `on_data` gets the offset and the bytes of each write to that file.
         """
         with self._receiving_lock:
             if meta == self.newest():
@@ -297,7 +305,7 @@ class SnapshotFiles:
                 receiving = self._receive_into(meta)
                 if data and offset == receiving.have == 0:
                     require_space(self._files, self.directory, meta.size_bytes)
-                self._append(receiving, offset, data)
+                self._append(receiving, offset, data, on_data)
                 if done and receiving.have == meta.size_bytes and not receiving.is_verified:
                     self._verify(receiving, check_file)
             except SnapshotDeferred as error:
@@ -416,11 +424,13 @@ class SnapshotFiles:
             self._files.cut(descriptor, 0)
         return self._receiving
 
-    def _append(self, receiving: _Receiving, offset: int, data: bytes) -> None:
+    def _append(self, receiving: _Receiving, offset: int, data: bytes, on_data: OnData | None) -> None:
         """Write what a chunk adds to the bytes that are in the file."""
         if offset <= receiving.have < offset + len(data) <= receiving.meta.size_bytes:
             missing = data[receiving.have - offset :]
             self._files.pwrite(receiving.descriptor, missing, receiving.have)
+            if on_data is not None:
+                on_data(receiving.have, missing)
             receiving.have += len(missing)
             if receiving.have - receiving.synced >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(receiving.descriptor)

@@ -100,11 +100,12 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     fitness: int = 0
 
 
-class SnapshotChunk(msgspec.Struct, frozen=True):
+class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
     """A part of a snapshot of `meta.size_bytes` bytes, from `offset`.
 
     The answer reports how much the receiver has, so that an interrupted transfer resumes there. For
     a checkpoint snapshot, the bytes are those of the state machine's file (`runtime/shipments.py`).
+    With the last chunk of such a file, `is_checked` says that the sender has verified its rows and structure.
     """
 
     vote: Vote
@@ -114,6 +115,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
     offset: int
     data: bytes
     done: bool
+    is_checked: bool = False
 
 
 class SnapshotChunkResponse(msgspec.Struct, frozen=True):

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import shutil
+import threading
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from raft_engine.common.pacer import Demand
 from raft_engine.errors import Damaged, StorageError, StorageFailed
-from raft_engine.kv import disk_store
+from raft_engine.kv import disk_store, file_transfer
 from raft_engine.kv.commands import BadCommand, Put
 from raft_engine.kv.database import Pinned
 from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.file_transfer import check_database
+from raft_engine.kv.file_transfer import ArrivingPages, check_database
 from raft_engine.storage.files import Files
 from raft_engine.types.log_id import LogId
 from tests.kv.database_files import execute
@@ -272,3 +274,78 @@ def test_every_digest_reads_the_file_and_damage_ends_transfers(stores, tmp_path)
         digest(log.store)
     with pytest.raises(Damaged, match="rejoin-node"):
         log.store.hold_file()
+
+
+def arrived(data, step):
+    pages = ArrivingPages()
+    pages.add(0, b"an earlier file")
+    for offset in range(0, len(data), step):
+        pages.add(offset, data[offset : offset + step])
+    return pages.are_intact
+
+
+@pytest.mark.parametrize("step", [1000, 4096, 30_001])
+def test_every_page_is_verified_as_it_arrives(sent, step):
+    data = sent[0].read_bytes()
+    assert arrived(data, step)
+    assert not arrived(data[:-1], step)
+    for page in range(0, len(data), 4096):
+        for at in (page + 16, page + 4095):
+            assert not arrived(data[:at] + bytes([data[at] ^ 16]) + data[at + 1 :], step)
+        assert not arrived(data[:page] + bytes(4096) + data[page + 4096 :], step)
+
+
+def test_only_the_page_that_sqlite_never_writes_may_be_zeros(sent, monkeypatch):
+    data = sent[0].read_bytes()
+    monkeypatch.setattr(file_transfer, "_LOCK_PAGE_AT", len(data))
+    assert (arrived(data + bytes(4096), 5000), arrived(data + bytes(8192), 5000)) == (True, False)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_the_end_of_a_file_waits_for_a_check_that_is_nearly_done(stores, monkeypatch, is_damaged):
+    def check_structure(_view):
+        begun.set()
+        may_end.wait()
+        if is_damaged:
+            raise Damaged("a page is misplaced", path="it")
+
+    begun, may_end, log = threading.Event(), threading.Event(), stores("sm")
+    monkeypatch.setattr(file_transfer, "LARGE_FILE_BYTES", 1)
+    monkeypatch.setattr(file_transfer, "CHECKED_FROM_BYTES", 1)
+    monkeypatch.setattr(file_transfer, "DEMAND", Demand())
+    monkeypatch.setattr(Pinned, "check_structure", check_structure)
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        size = held.size()
+        held.read(0, 100)
+        begun.wait()
+        waiting = len(held.read(100, size)), held.is_checked
+        may_end.set()
+        log.store.digest_at(log.store.last_applied.index).value.exception()
+        assert waiting == (1, False)
+        assert (len(held.read(101, size)), held.is_checked, bool(log.store.damage)) == (
+            size - 101,
+            not is_damaged,
+            is_damaged,
+        )
+
+
+def test_a_check_that_has_not_begun_is_left_to_the_receiver(stores):
+    log = stores("sm")
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        size = held.size()
+        assert len(held.read(0, size)) == size
+        log.store.digest_at(log.store.last_applied.index).value.result()
+        assert not held.is_checked
+
+
+def test_a_file_that_the_sender_has_checked_must_have_the_right_entry_and_gets_its_own_digest(stores, sent):
+    path, last, expected = sent
+    log = stores("sm")
+    with pytest.raises(Damaged, match="state after"):
+        log.store.accept_verified_file(path, LogId(3, 1, 9))
+    log.store.accept_verified_file(path, last)
+    log.store.restore_file(path, last)
+    log.put(b"later")
+    assert log.store.digest_at(last.index).value.result() == expected

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.errors import Damaged
+from raft_engine.kv import disk_store
 from raft_engine.kv.file_transfer import HeldDatabase
 from raft_engine.runtime import shipments
 from raft_engine.storage import snapshot_files
@@ -45,6 +46,28 @@ async def test_after_a_rejected_file_the_leader_sends_rows_and_checks_itself(beh
     await cluster.start(follower)
     await catches_up(cluster, follower)
     assert (cluster.nodes[follower].data_dir.snapshots.newest().is_point, len(closed)) == (False, 1)
+
+
+@pytest.mark.parametrize("damage", [None, "a flipped bit on the way", "a deleted row"])
+async def test_the_receiver_reads_the_file_again_unless_its_pages_and_the_senders_check_are_clean(
+    behind, monkeypatch, damage
+):
+    def read_after_the_check(held, offset, count):
+        held._begin_digest()
+        held._digest.value.exception()
+        data = read(held, offset, count)
+        return data[:-1] + bytes([data[-1] ^ 1]) if damage == "a flipped bit on the way" else data
+
+    cluster, follower = behind
+    checked, read, check = [], HeldDatabase.read, disk_store.check_database
+    monkeypatch.setattr(HeldDatabase, "read", read_after_the_check)
+    monkeypatch.setattr(disk_store, "check_database", lambda *arguments: checked.append(1) or check(*arguments))
+    if damage == "a deleted row":
+        await until(cluster.leader)
+        execute(cluster.database(cluster.leader()), "DELETE FROM items WHERE key = ?", b"b")
+    await cluster.start(follower)
+    await until(lambda: cluster.nodes[follower].store.get(b"b"))
+    assert bool(checked) == bool(damage)
 
 
 async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
