@@ -65,6 +65,7 @@ EXAMPLES: Final = {
     "GET /v1/kv/{key}": "$NODE/v1/kv/greeting",
     "DELETE /v1/kv/{key}": "-X DELETE $NODE/v1/kv/greeting",
     "GET /v1/kv": '"$NODE/v1/kv?prefix=gr&limit=10"',
+    "DELETE /v1/kv": '-X DELETE "$NODE/v1/kv?prefix=sessions/&upto_revision=1200"',
     "POST /v1/kv": '--json \'{"ops": [{"op": "check", "key": "a", "revision": 4}, '
     '{"op": "put", "key": "b", "value_base64": "eA=="}]}\' $NODE/v1/kv',
 }

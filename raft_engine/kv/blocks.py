@@ -29,6 +29,7 @@ Row = tuple[bytes, bytes, int]
 """A key, its value and its revision."""
 
 _encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(tuple[int, list[Row]]).decode
 
 
 class Block(NamedTuple):
@@ -37,6 +38,9 @@ class Block(NamedTuple):
     data: bytes
     row_count: int
     last_key: bytes
+
+    def rows(self) -> list[Row]:
+        return _decode(memoryview(self.data)[LENGTH.size :])[1]
 
     @property
     def rows_data(self) -> memoryview:

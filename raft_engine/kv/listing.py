@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final, cast
 
 import apsw
 import msgspec
 
-from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Row
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
 from raft_engine.kv.database import ROWS_PER_STATEMENT, Database, Reader, read_blocks, read_meta, read_rows, size_of
+from raft_engine.kv.extension import library_path
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
@@ -45,7 +47,9 @@ class Span(msgspec.Struct, frozen=True):
         """Return the first rows, and the key after which to continue. That key is None if there are
         no more rows.
         """
-        rows = read_rows(self.connection, self.path, self.start, self.end)
+        source = (self.connection, self.path, self.start, self.end)
+        is_long = limit >= 2 * BLOCK_ROWS_MAX and library_path() is not None  # a block waits for the GIL only once
+        rows = chain.from_iterable(map(Block.rows, read_blocks(*source))) if is_long else read_rows(*source)
         page: list[Row] = []
         size = 0
         for row in merged(rows, self.changes) if self.changes else rows:

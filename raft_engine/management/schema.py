@@ -635,6 +635,16 @@ class WriteReply(msgspec.Struct, frozen=True):
     duplicate: bool = False
 
 
+class DeletionReply(msgspec.Struct, frozen=True):
+    """The result of deleting a part of a prefix. `kept_base64` lists the keys that are newer than
+    `upto_revision`. Pass `next_base64` as `after_base64` until it is null. A repeated request does no harm.
+    """
+
+    deleted: int
+    kept_base64: list[bytes]
+    next_base64: bytes | None
+
+
 class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
     """One key with its value. If the key is not UTF-8, `key_base64` has it, and `key` is only an
     approximation.

@@ -17,7 +17,7 @@ from typing import IO, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.progress import ProgressBar
-from raftctl.actions.key_requests import until_decided
+from raftctl.actions.key_requests import pages, until_decided
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
@@ -34,6 +34,8 @@ _BATCH_KEYS_MAX: Final = 2000
 _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
 """The size of a batch as JSON. An endpoint accepts 1 MiB."""
 _PER_KEY_BYTES: Final = 160
+_NO_SUCH_ROUTE: Final = frozenset({403, 404, 405})
+"""How an older node, or a proxy that admits only known routes, refuses to delete a prefix."""
 
 
 class Change(NamedTuple):
@@ -59,11 +61,11 @@ class Keys:
         self.names: list[str] = []
         self._last = b""
 
-    def add(self, key: bytes) -> None:
-        self.count += 1
-        self._last = key
-        if len(self.names) < NAMES_MAX:
-            self.names.append(key.decode("utf-8", "backslashreplace"))
+    def add(self, *keys: bytes) -> None:
+        self.count += len(keys)
+        self._last = keys[-1] if keys else self._last
+        if room := NAMES_MAX - len(self.names):
+            self.names += [key.decode("utf-8", "backslashreplace") for key in keys[:room]]
 
     def line(self, what: str) -> str:
         """Return `7 keys WHAT: a, b, c, d, e and 2 more, up to g`. The last key shows how far a prefix
@@ -86,19 +88,26 @@ class Changes:
         self.count = 0
 
     def add(self, change: Change) -> None:
-        encoded = msgspec.msgpack.encode(change)
+        self._append([change])
+
+    def add_deletions(self, keys: Iterable[bytes]) -> None:
+        """Add deletions whose revisions are not known. Plain tuples are made much faster than `Change` objects."""
+        self._append([(key, None, None) for key in keys])
+
+    def _append(self, changes: Sequence[tuple[object, ...]]) -> None:
+        encoded = msgspec.msgpack.encode(changes)
         try:
             self._file.write(len(encoded).to_bytes(_LENGTH_BYTES) + encoded)
         except OSError as error:
             raise no_room(error.strerror) from error
-        self.count += 1
+        self.count += len(changes)
 
     def __iter__(self) -> Iterator[Change]:
-        decode = msgspec.msgpack.Decoder(Change).decode
+        decode = msgspec.msgpack.Decoder(list[Change]).decode
         try:
             self._file.seek(0)
             while length := self._file.read(_LENGTH_BYTES):
-                yield decode(self._file.read(int.from_bytes(length)))
+                yield from decode(self._file.read(int.from_bytes(length)))
         except OSError as error:
             raise no_room(error.strerror) from error
 
@@ -121,7 +130,8 @@ def key_progress(session: Session, title: str, total: int) -> ProgressBar:
 
 class KeyWriter:
     """Carries out changes, and counts the acknowledged ones. `raced` has the keys that were skipped
-    because a client changed them after the plan was made.
+    because a client changed them after the plan was made. `created` has the keys of a deleted prefix that
+    were not in the plan.
     """
 
     def __init__(self, session: Session) -> None:
@@ -129,6 +139,7 @@ class KeyWriter:
         self.written = 0
         self.deleted = 0
         self.raced = Keys()
+        self.created = Keys()
 
     def apply(self, changes: Changes, command: str, participle: str) -> None:
         """Write in atomic batches.
@@ -141,13 +152,60 @@ class KeyWriter:
         Raises:
             CtlError: A batch failed. Earlier batches stay written, and the message counts their keys.
         """
+        self._carry_out(map(self._write, _batches(changes)), changes, command, participle)
+
+    def delete_prefix(self, prefix: bytes, upto_revision: int, planned: Changes, command: str) -> None:
+        """Delete the keys with a prefix whose revision is at most `upto_revision`.
+
+        Args:
+            planned: The keys that the prefix had at or after that revision. Each of them is either deleted or `raced`.
+
+        Raises:
+            CtlError: As in `apply`.
+        """
+        keys = (change.key for change in planned)
+        candidate: bytes | None = b""
+
+        def keep(newer: Iterable[bytes]) -> None:
+            nonlocal candidate
+            for key in newer:
+                while candidate is not None and candidate < key:
+                    candidate = next(keys, None)
+                (self.raced if candidate == key else self.created).add(key)
+
+        self._carry_out(map(keep, self._deletions(prefix, upto_revision)), planned, command, "deleted")
+        self.deleted = planned.count - self.raced.count  # the keys of a request whose reply was lost are gone too
+
+    def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
+        """Delete a prefix part by part, and yield the keys of each part that are too new."""
+        session = self._session
+        after: bytes | None = b""
+        try:
+            while after is not None:
+                ask = partial(session.engine.kv_delete_prefix, prefix, after=after, upto_revision=upto_revision)
+                part = until_decided(session, ask)
+                session.changes.command = ""
+                self.deleted, after = self.deleted + part.deleted, part.next
+                yield part.kept
+        except CtlError as error:
+            if error.status not in _NO_SUCH_ROUTE:
+                raise
+            for page in pages(session, prefix, "revisions", after=after):
+                rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
+                for batch in _batches(Change(key, None, revision) for key, revision in rows if revision <= upto_revision):
+                    self._write(batch)
+                    yield []
+                yield [key for key, revision in rows if revision > upto_revision]
+
+    def _carry_out(self, steps: Iterator[None], changes: Changes, command: str, participle: str) -> None:
+        """Run the steps that write `changes`. Each step has its own `--timeout`."""
         session = self._session
         session.changes.command = command
         try:
             with key_progress(session, "writing", changes.count) as bar:
-                for batch in _batches(changes):
+                session.deadline.restart()
+                for _ in steps:
                     session.deadline.restart()
-                    self._write(batch)
                     bar.update(self.written + self.deleted + self.raced.count, changes.count, "keys")
                 bar.finish()
         except (CtlError, KeyboardInterrupt) as error:

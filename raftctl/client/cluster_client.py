@@ -79,6 +79,10 @@ class HttpClusterClient:
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         return self._nodes.observe(full_timeout_for=full_timeout_for)
 
+    def stay_with_cluster(self) -> None:
+        """Refuse the cluster's successor from now on, because a plan relies on this cluster's revisions."""
+        self._nodes.identity.is_final = True
+
     # -- reads -------------------------------------------------------------------------------------
 
     def status(self, node: int) -> NodeStatus:
@@ -321,6 +325,11 @@ class HttpClusterClient:
         headers = {**_JSON, "idempotency-key": request_id}
         body = msgspec.json.encode({"ops": operations})
         return decoded(self._try_nodes("POST", "/v1/kv", body, headers), models.WriteReply, "the leader")
+
+    def kv_delete_prefix(self, prefix: bytes, *, after: bytes, upto_revision: int) -> models.Deletion:
+        """Let the leader delete the next keys with a prefix, unless their revision is higher than `upto_revision`."""
+        query = urlencode({"prefix": prefix, "after": after, "upto_revision": upto_revision})
+        return decoded(self._try_nodes("DELETE", f"/v1/kv?{query}"), models.Deletion, "the leader")
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
         reply = self._try_nodes("GET", f"/v1/kv/{_escaped(key)}?consistency={consistency}")

@@ -57,6 +57,8 @@ class ClusterIdentity:
         self._remembered = self.id
         self._report = report
         self._mixed = ""
+        self.is_final = self._is_named
+        """Whether not even a successor may take the place of the cluster."""
         self.has_refused = False
         """Whether a node of another cluster has answered. That cluster may be the successor of the expected cluster."""
 
@@ -77,7 +79,7 @@ class ClusterIdentity:
         """
         founded = formed_and_valid(statuses)
         ids = [status.cluster_id for status in founded.values()]
-        if not ids or self._is_named:
+        if not ids or self.is_final:
             return
         if self.id not in ids:
             if self.id and not self._is_recreated(founded):

@@ -455,13 +455,23 @@ class ItemList(msgspec.Struct, frozen=True):
 class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
 
-    `next` is the key after which to continue, or None if there are no more keys.
+    `next` is the key after which to continue, or None if there are no more keys. The page reflects at
+    least the entries up to `applied`, which is 0 if the node does not report it.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
     keys: list[bytes] = []
     count: int = 0
     next: bytes | None = None
+    applied: int = 0
+
+
+class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):
+    """The result of deleting a part of a prefix. `kept` has the keys that were too new, and `next` is as in `KeyPage`."""
+
+    deleted: int
+    kept: list[bytes]
+    next: bytes | None
 
 
 class ProblemLeader(msgspec.Struct, frozen=True):

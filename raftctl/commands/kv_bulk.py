@@ -49,7 +49,7 @@ def delete(
     """Delete a key, or all keys with a prefix.
 
     The exit code is 0 even if there is no such key. --prefix shows a plan, and deletes only the keys in
-    that plan, in batches. A key that a client writes in the meantime is skipped and listed (exit code
+    that plan, in batches. A key that a client changes in the meantime is skipped and listed (exit code
     10). An empty prefix also needs --override not-all-keys.
     """
     if key is not None and prefix is None:
@@ -57,17 +57,21 @@ def delete(
         return
     if key is not None or prefix is None or if_revision is not None:
         raise usage("give either a key, with or without --if-revision, or --prefix", Command("kv delete", KEY))
-    cluster = session.observe_with_leader().cluster
+    observed = session.observe_with_leader()
+    cluster = observed.cluster
     session.check_name(cluster)
+    session.engine.stay_with_cluster()
+    seen_upto = (observed.leader and index_of(observed.leader.committed)) or 0
     doomed, own = Keys(), Keys()
     with closing(Changes()) as changes:
-        for page in pages(session, typed_bytes(prefix), "revisions", ahead=True):
-            for name, _, revision in page.rows:
-                if name.startswith(OWN_PREFIX):
-                    own.add(name)
-                else:
-                    doomed.add(name)
-                    changes.add(Change(name, None, revision))
+        for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
+            if number == 0:  # a key that still has a revision up to this one is in the list
+                seen_upto = max(seen_upto, page.applied)
+            names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
+            if len(names) < len(page.keys):
+                own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
+            doomed.add(*names)
+            changes.add_deletions(names)
         measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
         plan = Plan(
             name="delete_prefix",
@@ -78,7 +82,14 @@ def delete(
             steps=_lines({"deleted": doomed, _LEFT_OUT: own}),
             details={"prefix": prefix, "deleted": doomed.count, "keys": doomed.names},
         )
-        _carry_out(session, plan, changes, f"kv delete --prefix {for_shell(prefix)}", _lines({_LEFT_OUT: own}))
+        if not approve(session, plan):
+            return
+        writer = _writer(session)
+        if doomed.count:
+            command = f"kv delete --prefix {for_shell(prefix)}: {counted(doomed.count, 'key')}"
+            writer.delete_prefix(typed_bytes(prefix), seen_upto, changes, command)
+        remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: own})
+        _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
 
 
 @_each_request
@@ -183,7 +194,10 @@ def import_keys(
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
-        _carry_out(session, plan, changes, "kv import", remarks)
+        if approve(session, plan):
+            writer = _writer(session)
+            writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
+            _report(session, writer, "written", remarks)
 
 
 def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
@@ -218,13 +232,12 @@ def _lines(keys: dict[str, Keys]) -> list[str]:
     return [some.line(what) for what, some in keys.items() if some.count]
 
 
-def _carry_out(session: Session, plan: Plan, changes: Changes, command: str, remarks: list[str]) -> None:
-    if not approve(session, plan):
-        return
-    done = "deleted" if plan.name == "delete_prefix" else "written"
-    writer = KeyWriter(session)
+def _writer(session: Session) -> KeyWriter:
     session.changes.check_with = Command("kv list", count=True)
-    writer.apply(changes, f"{command}: {counted(changes.count, 'key')}", done)
+    return KeyWriter(session)
+
+
+def _report(session: Session, writer: KeyWriter, done: str, remarks: list[str], **fields: object) -> None:
     raced, count = writer.raced, writer.written + writer.deleted
     if raced.count:
         session.exit_code = ExitCode.DEGRADED
@@ -232,5 +245,5 @@ def _carry_out(session: Session, plan: Plan, changes: Changes, command: str, rem
         f"{done}: {counted(count, 'key')}",
         *(f"  {line}" for line in _lines({"skipped (changed by a client in the meantime)": raced}) + remarks),
     ]
-    data = {done: count, "skipped": raced.names, "skipped_count": raced.count}
+    data = {done: count, "skipped": raced.names, "skipped_count": raced.count, **fields}
     session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])

@@ -7,6 +7,7 @@ import functools
 import json
 import shlex
 from pathlib import Path
+from urllib.parse import parse_qsl
 
 from raftctl.command_table import COMMANDS
 from tests.operator.network import network
@@ -218,7 +219,7 @@ class Command(Terminal):
     def answered(self, exchange, status, body):
         if exchange.changes and (status < 300 or status == 504):
             reply = json.loads(body) if body.startswith(b"{") else {}
-            if reply.get("changed", True):
+            if reply.get("changed", reply.get("deleted", True)):
                 self._took(exchange, is_sure=status < 300)
         for command in self.world.running:
             command.look()
@@ -268,6 +269,9 @@ def _changes_of(exchange):
         return [("kv", path.removeprefix("kv/"))]
     body = json.loads(exchange.body or b"{}")
     kind = path.rpartition("/")[2]
+    if path == "kv" and exchange.method == "DELETE":
+        prefix = dict(parse_qsl(exchange.scope["query_string"].decode())).get("prefix", "")
+        return [("kv", key) for key in exchange.sender.world.keys if key.startswith(prefix)]
     if path == "kv":
         keys = [one.get("key") or base64.b64decode(one["key_base64"]).decode() for one in body["ops"]]
         return [("kv", key) for key in keys if not key.startswith("raftctl/")]

@@ -239,7 +239,9 @@ class Exchange(httpx.SyncByteStream):
         self.scope = {
             "type": "http",
             "http_version": "1.1",
-            "method": method,
+            "method": "PATCH"
+            if self.machine.is_old and (method, self.path) == ("DELETE", "/v1/kv")
+            else method,  # not allowed
             "scheme": "http",
             "path": self.path,
             "raw_path": raw_path,

@@ -391,6 +391,8 @@ class FakeCluster:
         key = unquote_to_bytes(request.url.raw_path.partition(b"?")[0].removeprefix(b"/v1/kv").removeprefix(b"/"))
         if not key and request.method == "POST":
             return self._write_all(json.loads(request.content)["ops"])
+        if not key and request.method == "DELETE":  # as a node before 0.4 answers
+            return problem(405, "method_not_allowed")
         if not key:
             query = {
                 name: value.encode("latin-1") for name, value in parse_qsl(request.url.query.decode(), encoding="latin-1")

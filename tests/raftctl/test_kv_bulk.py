@@ -7,6 +7,7 @@ import json
 from types import SimpleNamespace
 
 import httpx
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -34,7 +35,7 @@ def stream_of(data):
 
 def before_the_first_write(cluster, changes):
     def hook(request):
-        if request.method == "POST" and not cluster.mutations:
+        if request.method != "GET" and not cluster.mutations:
             cluster.keys.update(changes)
 
     cluster.hooks.append(hook)
@@ -56,9 +57,44 @@ def test_a_prefix_is_deleted_only_with_the_name_of_the_cluster(keys, raftctl):
 
 
 def test_keys_written_after_the_plan_are_not_deleted(cluster, keys, raftctl):
-    before_the_first_write(cluster, {b"a/2": (b"newer", 50), b"a/3": (b"new", 50)})
-    assert ["a/2"] == raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data["skipped"]
+    before_the_first_write(cluster, {b"a/2": (b"newer", 150), b"a/3": (b"new", 150)})
+    data = raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data
+    assert (2, ["a/2"], ["a/3"]) == (data["deleted"], data["skipped"], data["created"])
     assert {b"a/2", b"a/3", b"b", b"raftctl/backup"} == keys.keys()
+
+
+def deletion(deleted, kept=(), following=None):
+    body = {"deleted": deleted, "kept_base64": kept, "next_base64": following}
+    return httpx.Response(200, content=msgspec.json.encode(body), headers={"x-raft-node": "1"})
+
+
+def test_the_leader_deletes_a_prefix_up_to_the_revision_that_the_plan_saw(cluster, keys, raftctl):
+    asked = []
+    cluster.hooks.append(lambda request: asked.append(request.url.query) if request.method != "GET" else None)
+    lost = httpx.ReadError("the reply is lost")
+    cluster.answers("/v1/kv", deletion(1, [b"a/0"], b"a/1"), lost, deletion(0), method="DELETE")
+    shown = raftctl(f"kv delete --prefix a/ {CONFIRMED}").out
+    assert "deleted: 3 keys\n  1 key left (created after the plan): a/0" in shown
+    assert [b"prefix=a%%2F&after=%b&upto_revision=100" % after for after in (b"", b"a%2F1", b"a%2F1")] == asked
+
+
+def test_raftctl_deletes_the_rest_if_an_older_node_becomes_the_leader(cluster, keys, raftctl):
+    cluster.answers("/v1/kv", deletion(0, [b"a/1"], b"a/1"), method="DELETE")
+    data = raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data
+    assert (2, ["a/1"]) == (data["deleted"], data["skipped"])
+    assert {b"a/1", b"b", b"raftctl/backup"} == keys.keys()
+
+
+def test_a_deletion_does_not_follow_a_cluster_that_was_restored_after_the_plan(cluster, keys, raftctl):
+    def restored(request):
+        if request.method == "DELETE" and request.headers["x-raft-cluster"] != "d" * 32:
+            for status in cluster.nodes.values():
+                status["cluster_id"] = "d" * 32
+            cluster.answers("/v1/kv", problem(409, "other_cluster"), method="DELETE")
+
+    cluster.hooks.append(restored)
+    assert "other_cluster" == raftctl(f"-c demo kv delete --prefix a/ {CONFIRMED} -o json", code=None).error["code"]
+    assert 5 == len(keys)
 
 
 def test_an_empty_prefix_needs_an_override_and_spares_the_keys_of_raftctl(keys, raftctl):
@@ -195,7 +231,7 @@ def test_every_command_reads_a_typed_key_as_utf_8(keys, raftctl, monkeypatch):
     monkeypatch.setattr("os.fsencode", lambda text: str(text).encode("latin-1"))
     raftctl("kv put café/1 x")
     assert "café/1" in raftctl("kv export café/").out
-    assert 1 == raftctl(f"kv delete --prefix café/ {CONFIRMED} -o json").data["deleted"]
+    assert ["café/1"] == raftctl("kv delete --prefix café/ --dry-run -o json").data["keys"]
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -18,7 +19,10 @@ from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
 from raft_engine.kv.commands import (
     KEY_BYTES_MAX,
+    OPERATIONS_MAX,
+    REVISION_MAX,
     VALUE_BYTES_MAX,
+    Applied,
     Check,
     Condition,
     ConditionFailed,
@@ -27,6 +31,7 @@ from raft_engine.kv.commands import (
     encode_put,
 )
 from raft_engine.kv.operator_keys import MARK, is_operators
+from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, next_deletion
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.authentication import check_again
@@ -67,7 +72,16 @@ from raft_engine.management.routes.kv_replies import (
     write_timed_out,
     written_reply,
 )
-from raft_engine.management.routes.kv_table import ALLOWED, COLLECTION, ITEM, LIST_QUERY, READ_QUERY, ROLE_OF, WRITE_QUERY
+from raft_engine.management.routes.kv_table import (
+    ALLOWED,
+    COLLECTION,
+    DELETE_QUERY,
+    ITEM,
+    LIST_QUERY,
+    READ_QUERY,
+    ROLE_OF,
+    WRITE_QUERY,
+)
 from raft_engine.management.store_reads import ask, check_absence_is_proved, check_can_apply, fetch
 from raft_engine.runtime.yielding import Turns
 from raft_engine.types.ids import Ticket
@@ -134,7 +148,7 @@ class KeyValueRoutes:
         if method == "PUT":
             return await self._put(scope, receive, fields)
         if method == "DELETE":
-            return await self._delete(scope, receive, fields)
+            return await (self._delete(scope, receive, fields) if path is ITEM else self._delete_prefix(scope, fields))
         if method == "POST":
             return await self._operate(scope, receive, fields)
         if path is ITEM:
@@ -179,6 +193,33 @@ class KeyValueRoutes:
             key, wanted, options.timeout_s, repeat_key, lambda condition: encode_delete(key, condition, repeat_key)
         )
         return written_reply(outcome, repeat_key)
+
+    async def _delete_prefix(self, scope: Scope, fields: Fields) -> Reply:
+        """Delete the next keys of a prefix. If a client changes one of them meanwhile, try again with fewer keys."""
+        query = read_query(scope["query_string"], DELETE_QUERY)
+        check_untagged(fields, "DELETE")
+        if "upto_revision" not in query or not query.keys() & {"prefix", "prefix_base64"}:
+            hint = "name the keys to delete: DELETE /v1/kv?prefix=sessions/&upto_revision=N"
+            raise malformed("prefix and upto_revision are both required", hint)
+        revision = parse_count(query["upto_revision"], "upto_revision", 0, REVISION_MAX)
+        prefix, after = _key_in_query(query, "prefix"), _key_in_query(query, "after")
+        now = asyncio.get_running_loop().time
+        deadline = now() + _timeout_s(query)
+        await self._until_readable(query)
+        limit, has_rivals = OPERATIONS_MAX if after else FIRST_KEYS, False
+        while True:
+            self._context.raft()  # a stopped engine has no store
+            store = self._context.node.store
+            check_absence_is_proved(store)
+            alone_upto = store.last_applied.index + 1
+            part = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
+            if not part.data or isinstance((await self._write(part.data, max(0.0, deadline - now()))).result, Applied):
+                break
+            limit, has_rivals = max(1, limit // 4), True
+        if part.data and part.following is not None:
+            has_rivals |= store.last_applied.index > alone_upto
+            await ask(store, partial(store.yield_to_writers, min(YIELD_S, (deadline - now()) / 2), are_active=has_rivals))
+        return json_reply(schema.DeletionReply(part.deleted, part.kept, part.following))
 
     async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         options = _write_options(scope)
@@ -309,7 +350,7 @@ class KeyValueRoutes:
         if consistency not in _CONSISTENCIES:
             word = printable(consistency.decode("latin-1"))
             raise malformed(f"consistency={word} must be one of linearizable, lease, stale")
-        timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
+        timeout_s = _timeout_s(query)
         raft = self._context.raft()
         if consistency == b"stale":
             check_has_data(self._context.node)
@@ -359,8 +400,11 @@ def _write_options(scope: Scope) -> _WriteOptions:
         return _WriteOptions()
     query = read_query(query_string, WRITE_QUERY)
     state_of(scope).wants_redirect = wants_redirect(query)
-    timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
-    return _WriteOptions(timeout_s, read_expectation(query))
+    return _WriteOptions(_timeout_s(query), read_expectation(query))
+
+
+def _timeout_s(query: dict[str, bytes]) -> float:
+    return parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
 
 
 def _key_in_path(scope: Scope) -> bytes:

@@ -140,7 +140,7 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
     `PACKED`. This function blocks.
     """
     pacer, applied = Pacer(), store.last_applied
-    body: dict[str, object] = {}
+    body: dict[str, object] = {"applied": applied.index}
     if content == b"count":
         body["count"] = store.count_with_prefix(prefix, after)
     elif content == b"keys":

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.kv.commands import OPERATIONS_MAX
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 
@@ -16,6 +17,7 @@ OCTETS: Final = "application/octet-stream"
 WRITE_QUERY: Final = ("timeout", "forward", "expect")
 READ_QUERY: Final = ("consistency", "timeout")
 LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", *READ_QUERY)
+DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout")
 
 
 class KeyValueEndpoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,6 +106,15 @@ KV_ENDPOINTS: Final = (
         query=WRITE_QUERY,
         replies={200: schema.WriteReply},
         codes=_WRITE_CODES,
+    ),
+    KeyValueEndpoint(
+        method="DELETE",
+        path=COLLECTION,
+        role=Role.WRITE,
+        summary=f"Delete the next {OPERATIONS_MAX:,} or fewer keys with a prefix as one entry, except those below raftctl/.",
+        query=DELETE_QUERY,
+        replies={200: schema.DeletionReply},
+        codes=tuple(dict.fromkeys((*_WRITE_CODES, *_READ_CODES))),
     ),
 )
 ROLE_OF: Final = {(row.method, row.path): row.role for row in KV_ENDPOINTS}

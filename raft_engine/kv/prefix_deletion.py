@@ -1,0 +1,53 @@
+"""Deletes the keys with a prefix that have not been written since a given revision, one entry at a time.
+
+The simple answer is a command that names the prefix, and that every node expands by itself. That
+answer fails because a node of an earlier release would take the command for invalid data, skip it,
+and silently keep the keys. Nothing prevents such a node from joining later. The command would not
+save entries either, because one entry must not keep a node busy for long.
+
+So the leader reads the keys, and writes an ordinary command in which each deletion has the key's
+revision as its condition.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raft_engine.kv.commands import COMMAND_VERSION, DELETE
+from raft_engine.kv.operator_keys import KEY_PREFIX
+from raft_engine.kv.store import KeyValueStore
+
+FIRST_KEYS: Final = 256
+"""The first entry is small. A node that has to wait for its disk notices that while it applies this
+entry, and then applies the larger entries in a thread.
+"""
+YIELD_S: Final = 2.0
+"""The longest pause after an entry. The client waits for its reply meanwhile."""
+
+
+class Deletion(NamedTuple):
+    """The next part of a deletion.
+
+    Attributes:
+        data: The command, which is empty if this part has nothing to delete.
+        deleted: The number of keys in the command.
+        kept: The keys of this part that are newer than the revision.
+        following: The key after which the next part begins, or None if this part is the last.
+    """
+
+    data: bytes
+    deleted: int
+    kept: list[bytes]
+    following: bytes | None
+
+
+def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: int, limit: int) -> Deletion:
+    """Return the deletion of at most `limit` keys. The keys of raftctl are left out. This function blocks."""
+    rows, following = store.scan(prefix, after, limit)
+    if KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX):
+        rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
+    operations = [(DELETE, key, b"", written) for key, _, written in rows if written <= revision]
+    data = msgspec.msgpack.encode((COMMAND_VERSION, None, operations)) if operations else b""
+    return Deletion(data, len(operations), [key for key, _, written in rows if written > revision], following)
