@@ -48,34 +48,54 @@ class Style(Protocol):
 class _LoopSignal:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._event = asyncio.Event()
+        self._thread = threading.get_ident()
+        self._is_set = False
+        self._waiter: asyncio.Future[None] | None = None
 
     def set(self) -> None:
+        self._is_set = True
         with contextlib.suppress(RuntimeError):  # the waiting caller's loop has ended
-            self._loop.call_soon_threadsafe(self._event.set)
+            if threading.get_ident() == self._thread:
+                self._wake_if_set()
+            else:
+                self._loop.call_soon_threadsafe(self._wake_if_set)
+
+    def _wake_if_set(self) -> None:
+        if self._is_set:
+            self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     async def wait(self, timeout_s: float) -> bool:
-        try:
-            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
-                await self._event.wait()
-        except TimeoutError:
+        if not self._is_set:
+            self._waiter = self._loop.create_future()
+            timer = None if timeout_s == math.inf else self._loop.call_later(timeout_s, self._wake)
+            try:
+                await self._waiter
+            finally:
+                if timer is not None:
+                    timer.cancel()
+        if not self._is_set:
             return False
-        self._event.clear()
+        self._is_set = False
         return True
 
 
 class _ThreadSignal:
+    """The flag is set while the lock is free. A `threading.Event` costs several times as much."""
+
     def __init__(self) -> None:
-        self._event = threading.Event()
+        self._lock = threading.Lock()
+        self._lock.acquire()
 
     def set(self) -> None:
-        self._event.set()
+        with contextlib.suppress(RuntimeError):  # the flag is already set
+            self._lock.release()
 
     async def wait(self, timeout_s: float) -> bool:
-        if not self._event.wait(None if timeout_s > threading.TIMEOUT_MAX else max(0.0, timeout_s)):
-            return False
-        self._event.clear()
-        return True
+        return self._lock.acquire(timeout=-1 if timeout_s > threading.TIMEOUT_MAX else max(0.0, timeout_s))
 
 
 class _Awaited:

@@ -12,11 +12,11 @@ from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.metrics_watch import Watch
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import NodeId, Term
-from raft_engine.types.metrics import RaftMetrics, RuntimeFlags, ServerState
+from raft_engine.types.metrics import Outline, RaftMetrics, RuntimeFlags, ServerState
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 
-def check_in_service(seen: RaftMetrics) -> None:
+def check_in_service(seen: Outline | RaftMetrics) -> None:
     """Check that the state machine may answer a request that bypasses the core, such as a stale
     read.
 
@@ -25,6 +25,11 @@ def check_in_service(seen: RaftMetrics) -> None:
     """
     if seen.out_of_service:
         raise read_refused(Refusal(RefusalCode.RECOVERING, seen.out_of_service, seen.leader, hint="ask another node"))
+
+
+def outline_of(view: EngineView) -> Outline | RaftMetrics:
+    """Return the part of the current metrics that is cheap enough to read for every call."""
+    return view._loop.outline()  # noqa: SLF001 (not for applications)
 
 
 class EngineView:

@@ -101,7 +101,7 @@ from raft_engine.types.messages import (
     VoteRequest,
     VoteResponse,
 )
-from raft_engine.types.metrics import RaftMetrics
+from raft_engine.types.metrics import Outline, RaftMetrics
 
 Request = (
     ElectRequested
@@ -153,6 +153,12 @@ class Engine:
     def metrics(self, now: Millis) -> RaftMetrics:
         """Return the metrics of the node as of `now`."""
         return reporting.metrics(self.state, now)
+
+    def outline(self) -> Outline:
+        """Return the few metrics that every write needs."""
+        state = self.state
+        damaged = state.why_out_of_service()
+        return Outline(state.known_leader, state.applied, state.effective, "" if damaged is None else damaged.detail)
 
     def start(self, now: Millis) -> list[Command]:
         """Return the first commands. Call it once, before any event."""

@@ -73,6 +73,7 @@ class ManagementApp:
         self._key_values = KeyValueRoutes(self.context)
         self._open = OpenRequests(self.context, self._reply_problem)
         rows = [_Row(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
+        rows.sort(key=lambda row: not row.endpoint.is_call)  # the router tries one route after the other
         self._routes = [
             Route(row.endpoint.path.replace("membership/{id}", "membership/{id:int}"), row, methods=row.methods)
             for row in rows

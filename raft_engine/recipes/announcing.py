@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import encode_call
 from raft_engine.recipes.leases import Lease
@@ -63,10 +64,9 @@ def entry_of(name: str, arguments: msgspec.Struct) -> bytes:
     return encode_call(name, msgspec.structs.asdict(arguments), 0)
 
 
-def members_of(raft: Any) -> Collection[int]:
+def members_of(raft: ServiceRaft) -> Collection[int]:
     """Return the ids of the voters and learners."""
-    nodes: Collection[int] = raft.metrics().membership.membership.nodes
-    return nodes
+    return outline_of(raft).membership.membership.nodes
 
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:

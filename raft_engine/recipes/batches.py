@@ -5,6 +5,9 @@ for further calls would delay a lone caller, so a call is sent at once if no req
 Calls that arrive during a request queue up. When the request ends, the first queued caller sends
 the whole queue as one batch and hands each caller its answer. No thread or task exists for this.
 
+A request counts as in progress until each of its callers has taken its answer. Otherwise the first
+of them would send its next call alone, and the others would have to wait for that request.
+
 A slow request must not hold up the queue, so a caller that has queued for `QUEUE_S` sends the queue
 anyway.
 """
@@ -38,7 +41,8 @@ class _Caller(Generic[Call, Answer]):
     def __init__(self, call: Call, style: Style) -> None:
         self.call = call
         self.signal = style.signal()
-        self.is_taken = False
+        self.unfinished: set[object] | None = None
+        """Once the call is in a batch: the callers that have not taken their answer, and None until the request ends."""
         self.is_done = False
         self.error: Exception | None = None
 
@@ -83,8 +87,7 @@ class Batches(Generic[Call, Answer]):
             while not me.is_done:
                 await me.signal.wait(math.inf)
         finally:
-            if not me.is_taken:
-                self._pass_on(destination, queue, me)
+            self._leave(destination, queue, me, me)
         if me.error is not None:
             raise me.error
         return me.answer
@@ -94,13 +97,14 @@ class Batches(Generic[Call, Answer]):
         of `me`.
         """
         with self._guard:
-            if me.is_taken:
+            if me.unfinished is not None:
                 return []
             queue.remove(me)
             batch = [me, *queue[: BATCH_CALLS_MAX - 1]]
             del queue[: BATCH_CALLS_MAX - 1]
+            unfinished: set[object] = {None, *batch}
             for caller in batch:
-                caller.is_taken = True
+                caller.unfinished = unfinished
             return batch
 
     async def _send(
@@ -122,17 +126,22 @@ class Batches(Generic[Call, Answer]):
                 caller.error, caller.is_done = error, True
             for caller in batch[1:]:
                 caller.signal.set()
-            self._pass_on(destination, queue)
+            self._leave(destination, queue, batch[0], None)
 
-    def _pass_on(
-        self, destination: Hashable, queue: list[_Caller[Call, Answer]], leaving: _Caller[Call, Answer] | None = None
+    def _leave(
+        self, destination: Hashable, queue: list[_Caller[Call, Answer]], caller: _Caller[Call, Answer], part: object
     ) -> None:
-        """Wake the first queued caller, which then sends the queue. `leaving` is a caller that has
-        given up while it was queued.
+        """Record that a part of the batch of `caller` has ended, or that `caller` has given up in the queue.
+
+        Unless another part of that batch is unfinished, wake the first queued caller, which then sends the queue.
         """
         with self._guard:
-            if leaving in queue:
-                queue.remove(leaving)
+            if caller.unfinished is None:
+                queue.remove(caller)
+            else:
+                caller.unfinished.discard(part)
+            if caller.unfinished:
+                return
             if queue:
                 queue[0].signal.set()
             elif self._queues.get(destination) is queue:

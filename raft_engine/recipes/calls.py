@@ -143,6 +143,8 @@ class Method(Generic[P, R]):
         """Whether all arguments can be passed by name, which is much faster."""
         parameters = [*self.signature.parameters.values()][1:]
         self.parameters = frozenset(parameter.name for parameter in parameters)
+        is_simple = kinds == {inspect.Parameter.POSITIONAL_OR_KEYWORD}
+        self._by_position = [parameter.name for parameter in parameters] if is_simple else []
         variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
         self.required = frozenset(
             parameter.name
@@ -212,6 +214,8 @@ class Method(Generic[P, R]):
         Raises:
             TypeError: The arguments do not fit the method.
         """
+        if not kwargs and len(self.required) <= len(args) <= len(self._by_position):  # `bind` takes five times as long
+            return {name: value for name, value in zip(self._by_position, args, strict=False) if value is not machine}
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}
 

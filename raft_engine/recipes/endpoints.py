@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import ssl
 import threading
 import time
 import weakref
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -79,6 +80,14 @@ class _Problem(msgspec.Struct):
     hint: str | None = None
 
 
+class _Response(NamedTuple):
+    """What a member or a proxy has answered to one call. `cluster` is None unless a member has answered."""
+
+    status: int
+    content: bytes = b""
+    cluster: str | None = None
+
+
 class _BatchItem(msgspec.Struct):
     result: msgspec.Raw = msgspec.Raw()
     problem: msgspec.Raw = msgspec.Raw()
@@ -87,6 +96,10 @@ class _BatchItem(msgspec.Struct):
 
 class _BatchReply(msgspec.Struct):
     replies: list[_BatchItem]
+
+
+_decode_reply: Final = msgspec.json.Decoder(Reply).decode
+_decode_batch: Final = msgspec.json.Decoder(_BatchReply).decode
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -172,30 +185,34 @@ def _scheme_and_host(url: str) -> tuple[str, str | None]:
 
 
 class _Pools:
-    """The connection pools of one process. They are replaced when the credential files change."""
+    """The connection pools of one process. They are replaced when the credential files change.
+
+    The pools are httpx's transports. Its clients add cookies, redirects and a log line, which would
+    make each request cost half as much again.
+    """
 
     def __init__(self, access: Access, *, has_tls: bool) -> None:
         import httpx
 
         self.stamps = access.stamps()
+        self.headers = access.headers()
         self._options: dict[str, Any] = {
-            "headers": access.headers(),
             "verify": access.tls() if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
             "limits": httpx.Limits(max_keepalive_connections=2 * CALLS_MAX, keepalive_expiry=KEEP_ALIVE_S),
             "trust_env": False,
         }
         self._guard = threading.Lock()
-        self._by_loop: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncClient, object]] = {}
-        self.blocking = httpx.Client(**self._options)
+        self._by_loop: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncHTTPTransport, object]] = {}
+        self.blocking = httpx.HTTPTransport(**self._options)
         weakref.finalize(self, _close, self.blocking, self._by_loop, _HERE.get())
 
-    async def awaited(self) -> httpx.AsyncClient:
+    async def awaited(self) -> httpx.AsyncHTTPTransport:
         """Return the pool of the running event loop. The pool is closed when that loop shuts down."""
         import httpx
 
         loop = asyncio.get_running_loop()
         if loop not in self._by_loop:
-            client = httpx.AsyncClient(**self._options)
+            client = httpx.AsyncHTTPTransport(**self._options)
             closing = _close_with_loop(client)
             with self._guard:
                 for ended in [known for known in self._by_loop if known.is_closed()]:
@@ -208,7 +225,7 @@ class _Pools:
 _HERE: Final = PerProcess(object)
 
 
-def _close(client: httpx.Client, by_loop: Mapping[asyncio.AbstractEventLoop, object], process: object) -> None:
+def _close(client: httpx.HTTPTransport, by_loop: Mapping[asyncio.AbstractEventLoop, object], process: object) -> None:
     """Close the pools of a client that is no longer used."""
     if process is not _HERE.get():  # in a forked child, a thread that is gone may hold a pool's lock
         return
@@ -220,7 +237,7 @@ def _close(client: httpx.Client, by_loop: Mapping[asyncio.AbstractEventLoop, obj
             loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [pool].clear)
 
 
-async def _close_with_loop(client: httpx.AsyncClient) -> AsyncGenerator[None, None]:
+async def _close_with_loop(client: httpx.AsyncHTTPTransport) -> AsyncGenerator[None, None]:
     """Close `client` when this generator is dropped, or its event loop shuts down."""
     try:
         yield
@@ -247,7 +264,7 @@ class Endpoints:
         """
         self._plain_until: dict[tuple[str, str], float] = {}
         self._alone_until: dict[str, float] = {}
-        self._batches: Batches[Mapping[str, Any], httpx.Response | None] = Batches(style)
+        self._batches: Batches[Mapping[str, Any], _Response | None] = Batches(style)
 
     def __len__(self) -> int:
         return len(self._urls)
@@ -287,7 +304,7 @@ class Endpoints:
             response, limit_s = None, max(limit_s, 0.05)
             if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
                 response = await self._send(pools, url, path, body | {"version": PLAIN_VERSION + 1}, limit_s, watch_s)
-                if response.status_code == 400 and _problem(response).code == "malformed":
+                if response.status == 400 and _problem(response).code == "malformed":
                     response, self._plain_until[url, path] = None, time.monotonic() + PLAIN_S
             if response is None:
                 response = await self._send(pools, url, path, body | {"data": plain()} if plain else body, limit_s, watch_s)
@@ -319,28 +336,28 @@ class Endpoints:
 
     async def _send(
         self, pools: _Pools, url: str, path: str, body: Mapping[str, Any], limit_s: float, watch_s: float
-    ) -> httpx.Response:
+    ) -> _Response:
         """Return the member's response to one call, which may share a request with other calls."""
         import httpx
 
         client = pools.blocking if self._style is BLOCKING else await pools.awaited()
 
-        async def request(target: str, content: object) -> httpx.Response:
-            response: httpx.Response = await self._style.result(
-                client.post(
-                    f"{url}{target}?wait={int(limit_s * 1000)}ms",
-                    content=msgspec.json.encode(content),
-                    headers={"x-raft-cluster": self._cluster} if self._cluster else {},
-                    timeout=httpx.Timeout(limit_s + watch_s + REPLY_S, connect=min(limit_s + REPLY_S, CONNECT_S)),
-                )
+        async def request(target: str, content: object) -> _Response:
+            reply_s, connect_s = limit_s + watch_s + REPLY_S, min(limit_s + REPLY_S, CONNECT_S)
+            sent = httpx.Request(
+                "POST",
+                _parsed(f"{url}{target}?wait={int(limit_s * 1000)}ms"),
+                content=msgspec.json.encode(content),
+                headers=pools.headers | {"x-raft-cluster": self._cluster} if self._cluster else pools.headers,
+                extensions={"timeout": {"connect": connect_s, "read": reply_s, "write": reply_s, "pool": reply_s}},
             )
-            return response
+            return await _exchange(client, sent)
 
-        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[httpx.Response | None]:
+        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[_Response | None]:
             if len(bodies) == 1:
                 return [await request(path, bodies[0])]
             response = await request(f"{path}/batch", {"calls": bodies})
-            if response.is_client_error:  # nothing was carried out; a member of 0.3.0 has no such path
+            if 400 <= response.status < 500:  # nothing was carried out; a member of 0.3.0 has no such path
                 self._alone_until[url] = time.monotonic() + ALONE_S
                 return [None] * len(bodies)
             return _responses_in(response, len(bodies))
@@ -362,19 +379,40 @@ class Endpoints:
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
 
-    def _reply(self, url: str, response: httpx.Response) -> Reply:
-        if response.status_code == 200 and "x-raft-node" in response.headers:
+    def _reply(self, url: str, response: _Response) -> Reply:
+        if response.status == 200 and response.cluster is not None:
             with contextlib.suppress(msgspec.MsgspecError):
-                reply = msgspec.json.decode(response.content, type=Reply)
-                self._cluster = self._cluster or response.headers.get("x-raft-cluster", "")
+                reply = _decode_reply(response.content)
+                self._cluster = self._cluster or response.cluster
                 return reply
             self.last_failure = f"the reply of {url} cannot be read"
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
-        self.last_failure = f"{url} replied with HTTP {response.status_code} {_problem(response).code}".rstrip()
+        self.last_failure = f"{url} replied with HTTP {response.status} {_problem(response).code}".rstrip()
         raise _error(url, response)
 
 
-def _responses_in(batch: httpx.Response, count: int) -> list[httpx.Response]:
+@functools.lru_cache(64)
+def _parsed(url: str) -> httpx.URL:
+    import httpx
+
+    return httpx.URL(url)
+
+
+async def _exchange(pool: httpx.HTTPTransport | httpx.AsyncHTTPTransport, request: httpx.Request) -> _Response:
+    """Send a request and read its response. With a blocking pool, the coroutine never suspends."""
+    import httpx
+
+    if isinstance(pool, httpx.HTTPTransport):
+        with contextlib.closing(pool.handle_request(request)) as response:
+            content = response.read()
+    else:
+        async with contextlib.aclosing(await pool.handle_async_request(request)) as response:
+            content = await response.aread()
+    cluster = response.headers.get("x-raft-cluster", "") if "x-raft-node" in response.headers else None
+    return _Response(response.status_code, content, cluster)
+
+
+def _responses_in(batch: _Response, count: int) -> list[_Response]:
     """Return the response that each call of a batch would have received alone.
 
     Raises:
@@ -382,15 +420,12 @@ def _responses_in(batch: httpx.Response, count: int) -> list[httpx.Response]:
     """
     import httpx
 
-    if batch.status_code != 200 or "x-raft-node" not in batch.headers:
+    if batch.status != 200 or batch.cluster is None:
         return [batch] * count
-    headers = {name: batch.headers.get(name, "") for name in ("x-raft-node", "x-raft-cluster")}
     with contextlib.suppress(msgspec.MsgspecError, RecursionError):
-        items = msgspec.json.decode(batch.content, type=_BatchReply).replies
+        items = _decode_batch(batch.content).replies
         if len(items) == count:
-            return [
-                httpx.Response(item.status, headers=headers, content=bytes(item.result or item.problem)) for item in items
-            ]
+            return [_Response(item.status, bytes(item.result or item.problem), batch.cluster) for item in items]
     raise httpx.DecodingError("the reply to a batch cannot be read")
 
 
@@ -403,17 +438,17 @@ def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     return error if is_refusal else None
 
 
-def _problem(response: httpx.Response) -> _Problem:
+def _problem(response: _Response) -> _Problem:
     try:
         return msgspec.json.decode(response.content, type=_Problem)
     except (msgspec.MsgspecError, RecursionError):
         return _Problem()
 
 
-def _error(url: str, response: httpx.Response) -> RaftError:
+def _error(url: str, response: _Response) -> RaftError:
     """Return the exception for a reply that is not a result. The reply may come from a proxy."""
     problem = _problem(response)
-    status, code = response.status_code, problem.code
+    status, code = response.status, problem.code
     if code in _ANSWERS:
         return _ANSWERS[code](problem.detail)
     detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"

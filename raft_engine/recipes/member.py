@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any, Final, Protocol, TypeVar
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
-from raft_engine.api.engine_view import check_in_service
+from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
 from raft_engine.api.pending_write import missing_quorum
 from raft_engine.errors import SessionExpired
@@ -89,8 +89,10 @@ async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: 
     heartbeats continue.
     """
 
+    members = members_of(raft)
+
     def run(_machine: object) -> Reply | Failure:
-        return machine.raft_outcome(data, members_of(raft))
+        return machine.raft_outcome(data, members)
 
     return await raft.read(InThread(run) if _may_take_long(machine, data) else run, timeout_s=timeout_s)
 
@@ -102,7 +104,7 @@ async def _watch(
     if reply.value != unless or wait_s <= 0:
         return reply
     changed = await raft.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S), _may_take_long(machine, data))
-    check_in_service(raft.metrics())
+    check_in_service(outline_of(raft))
     return changed or reply
 
 
@@ -119,7 +121,7 @@ class MemberClient:
     @property
     def all_know_sessions(self) -> bool:
         """Whether every member knows version 2 of the entries."""
-        return self._machine.raft_codec.state.all_know_sessions(members_of(self.handle))
+        return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         return self.handle.run(lambda raft: _watch(self._machine, raft, request.data, unless, wait_s))
@@ -138,7 +140,7 @@ class MemberClient:
                 data = await _admitted(self._machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
             except PlainOnly:
                 data = await _admitted(self._machine, raft, self._plain(request), max(0.0, deadline - AWAITED.now()))
-            if not self.all_know_sessions:
+            if not self._machine.raft_codec.state.all_know_sessions(members_of(raft)):
                 return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
             return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, once.WITHIN_S)
 

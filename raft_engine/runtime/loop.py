@@ -64,7 +64,7 @@ from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Ter
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.messages import Message
-from raft_engine.types.metrics import Alarm, RaftMetrics, ServerState
+from raft_engine.types.metrics import Alarm, Outline, RaftMetrics, ServerState
 from raft_engine.types.outcomes import Expectation, Refusal, RefusalCode
 
 logger = logging.getLogger(__name__)
@@ -82,6 +82,8 @@ class EngineLike(Protocol):
     def handle(self, event: Event, now: Millis) -> list[Command]: ...
 
     def metrics(self, now: Millis) -> RaftMetrics: ...
+
+    def outline(self) -> Outline: ...
 
     @property
     def is_leader(self) -> bool: ...
@@ -507,6 +509,10 @@ class EngineLoop:
     def term_and_leader(self) -> tuple[Term, NodeId | None]:
         last = self._final
         return (self._engine.term, self._engine.leader_id) if last is None else (last.term, last.leader)
+
+    def outline(self) -> Outline | RaftMetrics:
+        """Return the current outline. In another thread, or after the end, return the complete metrics."""
+        return self._engine.outline() if self._final is None and not self.home.is_elsewhere else self.watch.current()
 
     def _metrics(self) -> RaftMetrics:
         if self._final is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from raft_engine.api.engine_view import check_in_service
+from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.errors import (
@@ -22,7 +22,7 @@ from raft_engine.errors import (
 from raft_engine.service.local_results import UNKNOWN, LocalResults
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
-from raft_engine.types.metrics import RaftMetrics
+from raft_engine.types.metrics import Outline, RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 RETRY_S = 0.05
@@ -84,7 +84,7 @@ class Forwarder:
             Fatal: The engine has stopped.
         """
         attempt = _Attempt()
-        number = self._results.begin(self._raft.metrics().applied.index)
+        number = self._results.begin(outline_of(self._raft).applied.index)
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._write(data, attempt)
@@ -104,7 +104,7 @@ class Forwarder:
     async def _write(self, data: bytes, attempt: _Attempt) -> WriteOutcome:
         while True:
             try:
-                seen = self._raft.metrics()
+                seen = outline_of(self._raft)
                 if seen.leader in {None, self._raft.node_id}:
                     attempt.is_sent = True
                     return await Raft.client_write(self._raft, data, timeout_s=None)
@@ -133,7 +133,7 @@ class Forwarder:
                 f"the write is committed as {reply.log_id}, but this node installed a snapshot and does not know its result"
             )
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail))
-        if why := self._raft.metrics().out_of_service:
+        if why := outline_of(self._raft).out_of_service:
             raise OutcomeUnknown(
                 Refusal(RefusalCode.OUTCOME_UNKNOWN, f"the write is committed as {reply.log_id}, but {why}")
             )
@@ -176,7 +176,7 @@ class Forwarder:
             await self._raft.wait_change(self._raft.version, RETRY_S)
 
 
-def _address_of_leader(seen: RaftMetrics) -> str:
+def _address_of_leader(seen: Outline | RaftMetrics) -> str:
     """Return the leader's raft address.
 
     Raises:

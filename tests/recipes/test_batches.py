@@ -54,6 +54,20 @@ async def test_the_first_call_goes_at_once_and_those_that_arrive_meanwhile_go_to
     assert (member.requests, member.batches._queues) == ([[1], [2, 3, 4]], {})
 
 
+async def test_callers_that_repeat_their_calls_stay_in_one_batch(member):
+    async def repeat(call):
+        for _ in range(3):
+            await member.batches.exchange("member", call, send)
+
+    async def send(calls):
+        member.requests.append(calls)
+        await asyncio.sleep(0)
+        return calls
+
+    await asyncio.gather(*map(repeat, range(5)))
+    assert [*map(len, member.requests)] == [1, 5, 5, 4]
+
+
 async def test_calls_for_different_destinations_share_nothing(member):
     await member.answer(await member.begin(1) + await member.begin(2, to="other"))
     assert member.requests == [[1], [2]]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import json
 import subprocess
 import sys
 import threading
@@ -17,7 +18,7 @@ from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnkno
 from raft_engine.management.access import hash_token
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, batches, command, query, while_leading
 from raft_engine.recipes.calls import NoSuchCall
-from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints
+from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints, _Response
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
@@ -84,14 +85,14 @@ async def test_commands_and_queries_have_their_types_and_errors(start):
 @pytest.fixture
 def posts(monkeypatch):
     """The paths of the client's requests. A function under a path replaces the response to the next such request."""
-    paths, replacing, post = [], {}, httpx.AsyncClient.post
+    paths, replacing, post = [], {}, httpx.AsyncHTTPTransport.handle_async_request
     monkeypatch.setattr(batches, "QUEUE_S", 3600)
 
-    async def recording(client, url, **options):
-        paths.append(path := httpx.URL(url).path)
-        return await replacing.pop(path, lambda send: send())(lambda: post(client, url, **options))
+    async def recording(pool, request):
+        paths.append(path := request.url.path)
+        return await replacing.pop(path, lambda send: send())(lambda: post(pool, request))
 
-    monkeypatch.setattr(httpx.AsyncClient, "post", recording)
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", recording)
     return paths, replacing
 
 
@@ -111,17 +112,18 @@ async def unknown_path(_send):
 
 
 async def lost_reply(send):
-    await send()
+    await (await send()).aread()
     raise httpx.ReadError("reset")
 
 
 async def proxy_error(send):
-    await send()
+    await (await send()).aread()
     return httpx.Response(502)
 
 
 async def short_reply(send):
-    return httpx.Response(200, headers={"x-raft-node": "1"}, json={"replies": (await send()).json()["replies"][1:]})
+    replies = json.loads(await (await send()).aread())["replies"]
+    return httpx.Response(200, headers={"x-raft-node": "1"}, json={"replies": replies[1:]})
 
 
 @pytest.mark.parametrize("fault", [unknown_path, lost_reply, proxy_error, short_reply])
@@ -224,7 +226,7 @@ async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(star
 
     def lose_first(self, url, response):
         used.append(url)
-        return send(self, url, httpx.Response(502) if len(used) == 1 else response)
+        return send(self, url, _Response(502) if len(used) == 1 else response)
 
     monkeypatch.setattr(Endpoints, "_reply", lose_first)
     assert 2 == await shop.add("apples", 1)
@@ -238,7 +240,7 @@ async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, mo
     _, urls = await start()
     shop, send = connect(Shop, urls), Endpoints._reply
     await shop.add("apples", 1)
-    replies = [httpx.Response(401), httpx.Response(502)]
+    replies = [_Response(401), _Response(502)]
     monkeypatch.setattr(Endpoints, "_reply", lambda self, url, _: send(self, url, replies.pop()))
     with pytest.raises(OutcomeUnknown):
         await shop.add("apples", 1)
