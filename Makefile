@@ -182,10 +182,11 @@ traces: $(TOOLS) ## Runs of the simulator are behaviours of the specification, a
 mutants: $(TOOLS) ## How many seeds the simulator needs to find each of the known bugs: measures what the table lacks; AFRESH=1 all of it
 	@$(BIN)/python tests/simulation/mutants.py --table --jobs 2 $(if $(AFRESH),--afresh)
 
-bench: $(TOOLS) ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
+bench: $(TOOLS) ## Every claim of speed, beside its peers in one run, which updates the manual's figures; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
 	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null
 	@sh benchmarks/install.sh
 	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS)
+	@$(BIN)/python -m scripts.generate
 
 scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some; KEYS=10000000 for more keys
 	@sh benchmarks/install.sh

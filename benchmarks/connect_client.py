@@ -3,7 +3,8 @@
     python benchmarks/connect_client.py threads|tasks|kazoo ENDPOINTS ACTION CALLERS SECONDS
 
 Each caller repeats the action on names of its own. The action `pass` differs: all callers wait for
-one lock, and the time from its release until the last caller has had it is measured.
+one lock, and the time from its release until the last caller has had it is measured. The action
+`empty` shows the limit that the HTTP library sets: it asks a member for /livez, without `connect`.
 """
 
 from __future__ import annotations
@@ -15,9 +16,15 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+import httpx
+
 VALUE = "v" * 20
 QUIET_CPU_S = 0.05
 """All waiters have queued once the process uses less CPU time than this in a second."""
+
+
+def _livez(endpoints: str) -> httpx.URL:
+    return httpx.URL(endpoints.partition(",")[0] + "/livez")
 
 
 class Ours:
@@ -26,6 +33,10 @@ class Ours:
         from raft_engine.sync import connect
 
         self.shared = connect(Shared, endpoints, timeout_s=60)
+        self.pool, self.livez = httpx.HTTPTransport(), _livez(endpoints)
+
+    def empty(self, _caller: int) -> None:
+        self.pool.handle_request(httpx.Request("GET", self.livez)).read()
 
     def write(self, caller: int) -> None:
         self.shared.dict("d").set(f"k{caller}", VALUE)
@@ -58,6 +69,8 @@ class Kazoo:
     def read(self, caller: int) -> None:
         self.client.sync(f"/k{caller}")  # as linearizable as ZooKeeper reads get
         self.client.get(f"/k{caller}")
+
+    empty = read
 
     def lock(self, caller: int):
         return self.client.Lock(f"/l/l{caller}")
@@ -105,10 +118,17 @@ async def in_tasks(endpoints: str, action: str, callers: int, seconds: float) ->
 
     items = connect(Shared, endpoints, timeout_s=60).dict("d")
 
+    pool, livez = httpx.AsyncHTTPTransport(), _livez(endpoints)
+
+    async def empty(_key: str) -> None:
+        await (await pool.handle_async_request(httpx.Request("GET", livez))).aread()
+
+    once = {"write": lambda key: items.set(key, VALUE), "read": items.get, "empty": empty}[action]
+
     async def repeat(key: str) -> int:
         count = 0
         while time.monotonic() < begun + seconds:
-            await (items.set(key, VALUE) if action == "write" else items.get(key))
+            await once(key)
             count += 1
         return count
 

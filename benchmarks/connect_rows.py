@@ -16,8 +16,9 @@ from systems import HERE, BenchError, Ours, System, free_ports
 PEER = "ZooKeeper with kazoo"
 JAR = Path("/usr/share/java/zookeeper.jar")
 WAITERS = 1000
-WARM_UP_S = 5.0
+WARM_UP_S = 10.0
 """The JVM compiles its hot code meanwhile."""
+EMPTY = "empty requests through httpx alone, beside kazoo's reads"
 RATES = (
     ("writes", "write", "threads", {1: 1.0, 16: 4.0}),
     ("writes", "write", "tasks", {1: 1.0, 16: 4.0}),
@@ -25,6 +26,8 @@ RATES = (
     ("linearizable reads", "read", "tasks", {1: 1.0, 16: 4.0}),
     ("lock and release", "lock", "threads", {1: 1.0, 16: 2.5}),
     ("put, claim and ack", "job", "threads", {1: 1.0, 16: 2.5}),
+    (EMPTY, "empty", "threads", {1: None}),
+    (EMPTY, "empty", "tasks", {1: None}),
 )
 """The name of a row, its action and kind of callers in connect_client.py, and the goal by number of callers."""
 
@@ -87,7 +90,9 @@ def connect(options: Options) -> Iterator[Row]:
             measure(stack.enter_context(system), "threads", "write", 16, min(WARM_UP_S, options.seconds * options.rounds))
         for title, action, kind, goals in RATES:
             for callers, goal in goals.items():
-                row = Row(f"connect: {title}, {callers} {kind if callers > 1 else kind[:-1]}", "1/s", {PEER: goal})
+                row = Row(
+                    f"connect: {title}, {callers} {kind if callers > 1 else kind[:-1]}", "1/s", {PEER: goal} if goal else {}
+                )
                 for name in turns(list(systems), options.rounds):
                     count, seconds = measure(systems[name], kind, action, callers, options.seconds)
                     row.add(name, count / seconds)

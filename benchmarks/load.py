@@ -134,7 +134,7 @@ def longest_gap_ms(acknowledged: Sequence[float], acted_at: float, end: float) -
 
 def key_name(number: int) -> str:
     """Return a key as put.lua names it."""
-    return f"key{number:08}"
+    return "key" + f"{number:08}"[::-1]  # reversed, so that a prefix such as key3 has a tenth of the keys
 
 
 def put_request(api: str, key: str = "probe", value_bytes: int = 256) -> bytes:

@@ -18,9 +18,10 @@ import subprocess
 import time
 from array import array
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -63,21 +64,30 @@ class Wanted(NamedTuple):
 SIZES: Final = {"keys": Size(1_000_000, 100), "bytes": Size(262_144, 4096)}
 LARGE_FROM_BYTES: Final = 1024
 BESIDE: Final = "a writer's 99th percentile beside "
+DELETION: Final = "delete a prefix with a tenth of the keys"
+PUTS: Final = "puts to random keys"
+WORST_SECOND: Final = "the worst second of those puts"
+MEAN: Final = "our mean"
 ROWS: Final = {
-    "rejoin, until a voter": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.8}, COPY),
+    "rejoin, until a voter": Wanted("ms", {ETCD: 0.3}, {ETCD: 0.7}, COPY),
     "rejoin, until compared": Wanted("ms", {ETCD: 0.45}, {ETCD: 1}, COPY),
-    "backup": Wanted("ms", {ETCD: 0.8}, {ETCD: 0.5}, COPY),
+    "backup": Wanted("ms", {ETCD: 0.6}, {ETCD: 0.5}, COPY),
     "verify a backup": Wanted("ms", {ETCD: 0.75}, {HASH: 2.5}, HASH),
-    "restore, until it serves": Wanted("ms", {ETCD: 0.25}, {ETCD: 0.6}, COPY),
+    "restore, until it serves": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.6}, COPY),
+    DELETION: Wanted("ms", {ETCD: 1}, {ETCD: 1}),
     "digest": Wanted("ms", {ETCD: 0.4}, {HASH: 5}, HASH),
     "snapshot of all nodes": Wanted("ms", {CONSTANT: 1}, {CONSTANT: 1}),
     "list keys": Wanted("ms", {ETCD: 0.2}, {ETCD: 0.25}),
     "disk of a node": Wanted("MiB", {ETCD: 0.75}, {ETCD: 0.6}),
     "most memory of a node": Wanted("MiB", {}, {}),
-    "puts to random keys": Wanted("1/s", {ETCD: 3}, {}),
+    PUTS: Wanted("1/s", {ETCD: 3}, {}),
+    WORST_SECOND: Wanted("1/s", {MEAN: 0.5}, {MEAN: 0.5}),
     BESIDE + "nothing": Wanted("ms", {}, {}),
     BESIDE + "a snapshot": Wanted("ms", {}, {}),
-    **{BESIDE + name: Wanted("ms", {ETCD: 1}, {ETCD: 1}) for name in ("a digest", "a list", "a backup", "a rejoin")},
+    **{
+        BESIDE + name: Wanted("ms", {ETCD: 1}, {ETCD: 1})
+        for name in ("a digest", "a list", "a backup", "a rejoin", "a deletion")
+    },
 }
 
 
@@ -117,6 +127,8 @@ class Session:
                 self._note("elections", cluster.term() - term)
             if seconds:
                 self._puts(seconds)
+            with self._step("delete"):
+                self._delete(min(3.0, seconds))
             self._note(
                 "most memory of a node", max(peak_mib(cluster.processes), self.figures.get("most memory of a node", 0))
             )
@@ -184,25 +196,44 @@ class Session:
             "a rejoin": cluster.rejoin,
         }
         for name, operation in operations.items():
-            with self._step(BESIDE + name):
-                self._prepare()
-                with SteadyWriter(cluster, WRITER_PER_S, *self._size) as writer:
-                    end = time.perf_counter() + least_s
-                    operation()
-                    time.sleep(max(0.0, end - time.perf_counter()))
-                self._note(BESIDE + name, writer.p99_ms)
+            self._beside(name, operation, least_s)
+
+    def _beside(self, name: str, operation: Callable[[], object], least_s: float) -> None:
+        with self._step(BESIDE + name):
+            self._prepare()
+            with SteadyWriter(self._cluster, WRITER_PER_S, *self._size) as writer:
+                end = time.perf_counter() + least_s
+                operation()
+                time.sleep(max(0.0, end - time.perf_counter()))
+            self._note(BESIDE + name, writer.p99_ms)
 
     def _puts(self, seconds: float) -> None:
-        with self._step("puts"):
+        """Measure the rate of puts, and its worst second by the entries that the leader applies."""
+        with self._step("puts"), ThreadPoolExecutor(1) as thread:
             self._prepare()
-            seen = wrk(self._cluster, 64, seconds, KEYS=self._size.keys, VALUE=self._size.value_bytes)
+            leader = self._cluster.leader()
+            load = thread.submit(wrk, self._cluster, 64, seconds, KEYS=self._size.keys, VALUE=self._size.value_bytes)
+            samples = []
+            while not wait([load], 1).done:
+                samples.append((self._cluster.applied(leader), time.perf_counter()))
+            seen = load.result()
             if seen.bad:
                 raise BenchError(f"{seen.bad} puts were refused, at {seen.per_s:,.0f} requests a second")
-            self._note("puts to random keys", seen.per_s)
+            self._note(PUTS, seen.per_s)
+            if rates := [(now[0] - then[0]) / (now[1] - then[1]) for then, now in pairwise(samples[:-1])]:
+                self._note(WORST_SECOND, min(rates))
 
-    def _list(self) -> None:
-        if (found := self._cluster.list_keys()) != self._size.keys:
-            raise BenchError(f"{found} of {self._size.keys} keys were listed")
+    def _delete(self, least_s: float) -> None:
+        """Delete a tenth of the keys. With `least_s`, delete another tenth while a client writes."""
+        self._timed(DELETION, partial(self._cluster.delete_prefix, "key3"), after_put=True)
+        self._list(self._size.keys - len(range(3, self._size.keys, 10)))
+        if least_s:
+            self._beside("a deletion", partial(self._cluster.delete_prefix, "key4"), least_s)
+
+    def _list(self, expected: int | None = None) -> None:
+        expected = expected or self._size.keys
+        if (found := self._cluster.list_keys()) != expected:
+            raise BenchError(f"{found} keys were listed instead of {expected}")
 
     def _prepare(self) -> None:
         """Leave nothing of an earlier step for the nodes or the disk to do."""
@@ -267,6 +298,7 @@ def rows_of(
     size: Size, ours: dict[str, float], peers: dict[str, dict[str, float]], limits: dict[str, float]
 ) -> Iterator[Row]:
     """Yield a row for each of our figures. Its goal is a ratio to the etcd that is best in that row."""
+    limits = limits | {MEAN: ours.get(PUTS, 0.0)}
     for name, wanted in ROWS.items():
         if name not in ours:
             continue
@@ -301,8 +333,9 @@ def _keep(path: Path, when: str, figures: dict[str, float]) -> None:
 
 
 def operations(options: Options) -> Iterator[Row]:
-    """Rejoin, backup, restore, digest, snapshot, list and puts with a million keys and with 1 GiB."""
-    binaries = {f"etcd {version}": binary for version, binary in etcd_binaries().items()}
+    """Rejoin, backup, restore, digest, snapshot, list, puts and deletion with a million keys and with 1 GiB."""
+    by_age = sorted(etcd_binaries().items(), key=lambda found: [*map(int, re.findall(r"\d+", found[0]))])
+    binaries = {f"etcd {version}": binary for version, binary in by_age[-1:]}  # each one takes a quarter of an hour
     when = "{date}, {commit}".format_map(about())
     failures = [] if binaries or ETCD not in options.systems else ["there is no etcd (sh benchmarks/install.sh)"]
     for size in map(size_of, options.sizes):

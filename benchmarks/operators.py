@@ -43,8 +43,8 @@ def until(what: str, holds: Callable[[], object], within_s: float = WITHIN_S) ->
 class Operated(System):
     """What the operations of both systems have in common."""
 
-    def run(self, *words: object) -> bytes:
-        """Run a command that must succeed, and return its output."""
+    def run(self, *words: object, also_good: int = 0) -> bytes:
+        """Run a command that must succeed, or end with the code `also_good`, and return its output."""
         command = [str(word) for word in words]
         environment = self.environment() | {
             "ETCDCTL_API": "3",
@@ -55,7 +55,7 @@ class Operated(System):
         done = subprocess.run(
             command, capture_output=True, check=False, env=environment, cwd=self.directory, timeout=WITHIN_S
         )
-        if done.returncode != 0:
+        if done.returncode not in {0, also_good}:
             said = (done.stderr or done.stdout)[-300:].decode(errors="replace").strip()
             raise BenchError(f"{' '.join(command[:6])} ended with {done.returncode}: {said}")
         return done.stdout
@@ -86,8 +86,9 @@ class Operated(System):
 class OperatedOurs(Operated, Ours):
     """Through raftctl."""
 
-    def control(self, *words: object) -> bytes:
-        return self.run(sys.executable, "-m", "raftctl", *words, "-e", ",".join(self.urls), "--timeout", f"{WITHIN_S}s")
+    def control(self, *words: object, also_good: int = 0) -> bytes:
+        options = ("-e", ",".join(self.urls), "--timeout", f"{WITHIN_S}s")
+        return self.run(sys.executable, "-m", "raftctl", *words, *options, also_good=also_good)
 
     def change(self, *words: object) -> None:
         self.control(*words, "--yes", "--confirm", CLUSTER)
@@ -118,6 +119,10 @@ class OperatedOurs(Operated, Ours):
 
     def list_keys(self) -> int:
         return self.control("kv", "list", "key", "-o", "name").count(b"\n")
+
+    def delete_prefix(self, prefix: str) -> None:
+        """Delete keys. The exit code is 10 if a writer has changed some of them since the plan."""
+        self.control("kv", "delete", "--prefix", prefix, "--yes", "--confirm", CLUSTER, also_good=10)
 
     def backup(self, file: Path) -> None:
         self.control("backup", "save", file)
@@ -213,6 +218,9 @@ class OperatedEtcd(Operated, Etcd):
 
     def list_keys(self) -> int:
         return len(self.control([self.leader()], "get", "key", "--prefix", "--keys-only").split())
+
+    def delete_prefix(self, prefix: str) -> None:
+        self.control([self.leader()], "del", prefix, "--prefix")
 
     def backup(self, file: Path) -> None:
         self.control([self.follower()], "snapshot", "save", file)

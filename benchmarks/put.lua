@@ -30,7 +30,7 @@ local json = { ["Content-Type"] = "application/json" }
 local octets = { ["Content-Type"] = "application/octet-stream" }
 
 local function name(number)
-  return string.format("key%08d", number)
+  return "key" .. string.format("%08d", number):reverse()
 end
 
 local function one(number)

@@ -156,7 +156,7 @@ def add_best(row: Row, names: list[str], *, most: bool = True) -> None:
 
 def puts(options: Options) -> Iterator[Row]:
     """PUT over HTTP at 1, 16, 64 and 256 connections: rate, 99th percentile, memory."""
-    goals = {1: 1.5, 16: 3.0, 64: 3.5, 256: 4.0}
+    goals = {1: 2.2, 16: 4.4, 64: 5.5, 256: 6.0}
     latency = Row("p99 of a PUT at 64 connections", "ms", {"best etcd": 0.5}, below=True)
     share = Row("PUT/s at 64 connections beside an upper bound without Raft", "1/s", {"upper bound": 0.5})
     with ExitStack() as stack:

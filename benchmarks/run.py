@@ -10,7 +10,8 @@ table at the end.
     python benchmarks/run.py --list
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
-table, and a plot of the ratios. Exit code 1: a group was not measured, or the results could not be
+table, and a plot of the ratios. A complete run without options also replaces published.json there,
+from which the manual takes its figures. Exit code 1: a group was not measured, or the results could not be
 kept; 130: interrupted. What was measured before is kept. A missed goal is a result, not an error.
 """
 
@@ -20,6 +21,7 @@ import argparse
 import datetime as dt
 import json
 import os
+import shutil
 import signal
 import statistics
 import sys
@@ -39,6 +41,7 @@ from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
 GROUPS = ENGINE_GROUPS | CONNECT_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
+PUBLISHED = "published.json"
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
@@ -59,10 +62,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("groups", nargs="*", metavar="GROUP", help="what to measure; default: everything")
     parser.add_argument(
-        "--rounds", type=at_least_one, default=5, help="rounds of each row (default 5; command-line: 15 at least)"
+        "--rounds", type=at_least_one, default=3, help="rounds of each row (default 3; command-line: 15 at least)"
     )
-    parser.add_argument("--seconds", type=float, default=4.0, help="of each closed loop (default 4)")
-    parser.add_argument("--repetitions", type=at_least_one, default=50, help="of each fail-over and transfer (default 50)")
+    parser.add_argument("--seconds", type=float, default=3.0, help="of each closed loop (default 3)")
+    parser.add_argument("--repetitions", type=at_least_one, default=15, help="of each fail-over and transfer (default 15)")
     parser.add_argument("--quick", action="store_true", help="one short round of each, to see that it runs")
     parser.add_argument(
         "--tls",
@@ -120,6 +123,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rows, trouble, is_interrupted = _measured(chosen, how)
     if rows and (problem := write(rows, how, stem, load_before)):
         trouble.append(problem)
+    if not trouble and options == parser.parse_args([]):
+        print(f"published: {shutil.copyfile(f'{stem}.json', stem.with_name(PUBLISHED)).relative_to(ROOT)}")
+    _show_goals(rows)
+    for each in trouble:
+        print(f"  not measured, not all of it, or not kept: {each}")
+    return 130 if is_interrupted else 1 if trouble else 0
+
+
+def _show_goals(rows: list[Row]) -> None:
     met = [(row, peer, row.is_met(peer)) for row in rows for peer in row.goals if peer in row.samples]
     if met:
         print(f"{sum(ok for *_, ok in met)} of {len(met)} goals met")
@@ -127,9 +139,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not ok:
             bound = "at most" if row.below else "at least"
             print(f"  missed: {row.name}: {row.ratio(peer):.2f} times {peer}, wanted {bound} {row.goals[peer]:g}")
-    for each in trouble:
-        print(f"  not measured, not all of it, or not kept: {each}")
-    return 130 if is_interrupted else 1 if trouble else 0
 
 
 def _measured(groups: Mapping[str, Group], how: Options) -> tuple[list[Row], list[str], bool]:

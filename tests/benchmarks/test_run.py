@@ -42,6 +42,11 @@ def fine(_how: Options) -> Iterator[Row]:
     yield a_row(90.0, 95.0, 100.0)
 
 
+def ill(_how: Options) -> Iterator[Row]:
+    """What cannot be measured."""
+    raise BenchError("there is no etcd")
+
+
 @pytest.mark.parametrize(
     ("below", "wanted"), [(False, "0.90 times v1, wanted at least 0.95"), (True, "1.10 times v1, wanted at most 1.05")]
 )
@@ -84,14 +89,19 @@ def test_what_was_measured_is_shown_although_the_disk_filled_up_meanwhile(result
 
 
 def test_a_group_that_fails_leaves_the_others_measured(results, monkeypatch, capsys):
-    def ill(_how: Options) -> Iterator[Row]:
-        """What cannot be measured."""
-        raise BenchError("there is no etcd")
-
     measuring(monkeypatch, ill, fine)
     assert 1 == run.main(["--name", "kept"])
     assert ["appends"] == [row["name"] for row in json.loads((results / "kept.json").read_text("utf-8"))["rows"]]
     assert "group-1: there is no etcd" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("words", "groups"), [([], [fine]), (["--quick"], [fine]), (["group-1"], [fine]), ([], [fine, ill])]
+)
+def test_only_a_complete_run_without_options_is_published(results, monkeypatch, words, groups):
+    measuring(monkeypatch, *groups)
+    run.main(words)
+    assert (results / "published.json").exists() == (not words and ill not in groups)
 
 
 def test_a_peer_that_answers_nothing_leaves_the_others_measured(results, monkeypatch, capsys):
