@@ -370,7 +370,7 @@ class Endpoints:
             if (refusal := _tls_refusal(error)) is not None:
                 why = explain(refusal, url, host=urlsplit(url).hostname or "")
                 hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
-                raise TransportError(f"{why.detail}; {hint}") from error
+                raise TransportError(f"{why.detail}; {why.hint if why.reason == 'plaintext' else hint}") from error
             cause = str(error) or type(error).__name__
             self.last_failure = f"{url} did not reply: {cause}"
             if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):

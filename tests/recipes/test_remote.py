@@ -15,6 +15,7 @@ import httpx
 import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
+from raft_engine.errors import TransportError
 from raft_engine.management.access import hash_token
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, batches, command, query, while_leading
 from raft_engine.recipes.calls import NoSuchCall
@@ -134,6 +135,12 @@ async def test_the_commands_of_a_failed_batch_are_carried_out_once(start, posts,
     posts[1]["/v1/commands/batch"] = fault
     assert sorted(await asyncio.gather(*(shop.add("apples", 1) for _ in range(8)))) == [*range(1, 9)]
     assert (await shop.add("apples", 0), posts[1]) == (8, {})
+
+
+async def test_https_for_a_member_without_tls_gets_the_hint_to_use_http(start):
+    _, (url,) = await start()
+    with pytest.raises(TransportError, match="use http://"):
+        await connect(Shop, url.replace("http", "https"), timeout_s=120).names()
 
 
 async def test_calls_that_the_members_do_not_have_are_refused(start):
