@@ -18,6 +18,7 @@ import msgspec
 
 from raft_engine.common.progress import ProgressBar
 from raftctl.actions.key_requests import pages, until_decided
+from raftctl.cluster.models import Deletion
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
@@ -140,6 +141,7 @@ class KeyWriter:
         self.deleted = 0
         self.raced = Keys()
         self.created = Keys()
+        self._has_lost_reply = False
 
     def apply(self, changes: Changes, command: str, participle: str) -> None:
         """Write in atomic batches.
@@ -158,7 +160,7 @@ class KeyWriter:
         """Delete the keys with a prefix whose revision is at most `upto_revision`.
 
         Args:
-            planned: The keys that the prefix had at or after that revision. Each of them is either deleted or `raced`.
+            planned: The keys that the prefix had at or after that revision. Afterwards each of them is gone or `raced`.
 
         Raises:
             CtlError: As in `apply`.
@@ -174,15 +176,23 @@ class KeyWriter:
                 (self.raced if candidate == key else self.created).add(key)
 
         self._carry_out(map(keep, self._deletions(prefix, upto_revision)), planned, command, "deleted")
-        self.deleted = planned.count - self.raced.count  # the keys of a request whose reply was lost are gone too
+        if self._has_lost_reply:  # the keys of that request are gone too, and nobody has counted them
+            self.deleted = planned.count - self.raced.count
 
     def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
         """Delete a prefix part by part, and yield the keys of each part that are too new."""
         session = self._session
         after: bytes | None = b""
+
+        def ask() -> Deletion:
+            try:
+                return session.engine.kv_delete_prefix(prefix, after=after or b"", upto_revision=upto_revision)
+            except CtlError as error:
+                self._has_lost_reply |= error.outcome_unknown
+                raise
+
         try:
             while after is not None:
-                ask = partial(session.engine.kv_delete_prefix, prefix, after=after, upto_revision=upto_revision)
                 part = until_decided(session, ask)
                 session.changes.command = ""
                 self.deleted, after = self.deleted + part.deleted, part.next
@@ -202,7 +212,7 @@ class KeyWriter:
         session = self._session
         session.changes.command = command
         try:
-            with key_progress(session, "writing", changes.count) as bar:
+            with key_progress(session, "deleting" if participle == "deleted" else "writing", changes.count) as bar:
                 session.deadline.restart()
                 for _ in steps:
                     session.deadline.restart()
@@ -218,7 +228,7 @@ class KeyWriter:
                     error.add_hint("to finish the rest, fix the cause and repeat the command")
                 error.measured |= {"written": self.written, "deleted": self.deleted}
             else:
-                session.output.note(progress)
+                session.output.note(f"{progress}; to finish the rest, repeat the command")
             raise
         session.changes.seen()
 

@@ -72,6 +72,8 @@ def delete(
                 own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
             doomed.add(*names)
             changes.add_deletions(names)
+        if prefix and not (doomed.count or own.count):
+            session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
         measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
         plan = Plan(
             name="delete_prefix",
@@ -84,11 +86,13 @@ def delete(
         )
         if not approve(session, plan):
             return
-        writer = _writer(session)
+        writer = _writer(session, prefix)
         if doomed.count:
             command = f"kv delete --prefix {for_shell(prefix)}: {counted(doomed.count, 'key')}"
             writer.delete_prefix(typed_bytes(prefix), seen_upto, changes, command)
         remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: own})
+        if gone := doomed.count - writer.deleted - writer.raced.count:
+            remarks.append(f"{counted(gone, 'key')} deleted by a client in the meantime")
         _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
 
 
@@ -232,8 +236,8 @@ def _lines(keys: dict[str, Keys]) -> list[str]:
     return [some.line(what) for what, some in keys.items() if some.count]
 
 
-def _writer(session: Session) -> KeyWriter:
-    session.changes.check_with = Command("kv list", count=True)
+def _writer(session: Session, prefix: str = "") -> KeyWriter:
+    session.changes.check_with = Command("kv list", *[prefix] * bool(prefix), count=True)
     return KeyWriter(session)
 
 

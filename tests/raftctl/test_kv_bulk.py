@@ -78,6 +78,26 @@ def test_the_leader_deletes_a_prefix_up_to_the_revision_that_the_plan_saw(cluste
     assert [b"prefix=a%%2F&after=%b&upto_revision=100" % after for after in (b"", b"a%2F1", b"a%2F1")] == asked
 
 
+def test_a_key_that_a_client_has_deleted_meanwhile_is_counted_apart(cluster, keys, raftctl):
+    cluster.answers("/v1/kv", deletion(2), method="DELETE")
+    assert (
+        "deleted: 2 keys\n  1 key deleted by a client in the meantime" in raftctl(f"kv delete --prefix a/ {CONFIRMED}").out
+    )
+
+
+def test_a_prefix_without_keys_is_pointed_out(keys, raftctl):
+    assert "no key begins with a/*" in raftctl(f"kv delete --prefix a/* {CONFIRMED}").err
+
+
+def test_an_interrupted_deletion_says_how_to_check_and_finish_it(cluster, keys, raftctl):
+    def interrupt(_request):
+        raise KeyboardInterrupt
+
+    cluster.answers("/v1/kv", interrupt, method="DELETE")
+    shown = raftctl(f"kv delete --prefix a/ {CONFIRMED}", code=130).err
+    assert ("kv list a/ --count" in shown, "repeat the command" in shown) == (True, True)
+
+
 def test_raftctl_deletes_the_rest_if_an_older_node_becomes_the_leader(cluster, keys, raftctl):
     cluster.answers("/v1/kv", deletion(0, [b"a/1"], b"a/1"), method="DELETE")
     data = raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data

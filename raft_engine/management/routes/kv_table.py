@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.kv.commands import OPERATIONS_MAX
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 
@@ -111,7 +110,7 @@ KV_ENDPOINTS: Final = (
         method="DELETE",
         path=COLLECTION,
         role=Role.WRITE,
-        summary=f"Delete the next {OPERATIONS_MAX:,} or fewer keys with a prefix as one entry, except those below raftctl/.",
+        summary="Delete some keys with a prefix, except those below raftctl/. Repeat until `next_base64` is null. Leader only.",
         query=DELETE_QUERY,
         replies={200: schema.DeletionReply},
         codes=tuple(dict.fromkeys((*_WRITE_CODES, *_READ_CODES))),
