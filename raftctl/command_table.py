@@ -30,6 +30,8 @@ class Needs(enum.Flag):
 
     NOTHING = 0
     LEADER = enum.auto()
+    QUORUM = enum.auto()
+    """A quorum of the voters is up."""
     SETTLED = enum.auto()
     """No change of members is under way."""
     LOCK = enum.auto()
@@ -223,15 +225,15 @@ _OPERATE: Final = {
         instead="etcdctl member update ID --peer-urls=URL",
     ),
     "member promote": Entry(
-        "member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        "member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works("Turn a learner that has caught up into a voter.", "cp4 --yes", options={"node": _NODE}),
     ),
     "member demote": Entry(
-        "member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        "member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         instead=Advice(Command("member remove", NODE), "then", Command("member add", Placeholder("NAME=PEER-URL"))),
     ),
     "member remove": Entry(
-        "member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        "member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works(
             "Remove a member.\n\nIts data cannot be used again. To rebuild it instead: raftctl rejoin-node NODE",
             "cp4 --dry-run", options={"node": _NODE},

@@ -17,7 +17,7 @@ from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.member_rules import config_settled
-from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules
+from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules, voters_have_quorum
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 from raftctl.command_table import COMMANDS, Needs
@@ -60,6 +60,8 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
     found = [has_leader(observed)] if Needs.LEADER in row.needs else []
     if Needs.SETTLED in row.needs and not observed.is_etcd:
         found.append(config_settled(observed, None))
+    if Needs.QUORUM in row.needs and not (observed.is_etcd or is_prepared):
+        found.append(voters_have_quorum(observed, observed.membership.voters))
     if Needs.DEFRAGMENT in row.needs:
         found += defragment_rules(observed)
     if Needs.REJOIN in row.needs and command.arguments and isinstance(node := command.arguments[0], int):

@@ -559,3 +559,10 @@ def test_the_settings_of_an_earlier_version_are_unknown(cluster, raftctl):
     cluster.answers("/v1/settings", problem(404, "not_found"), method="GET", node=2)
     [one] = found(raftctl, code=0).values()
     assert "node 2 are unknown" in one["evidence"]
+
+
+def test_a_change_of_voters_is_not_advised_as_workable_without_a_quorum(cluster, raftctl):
+    four_voters(cluster)
+    cluster.down |= {2: REFUSED, 3: REFUSED}
+    (odd,) = (one for one in raftctl("doctor -o json", code=11).data["findings"] if one["rule"] == "odd-voters")
+    assert "would be refused now" in odd["fix"]
