@@ -114,14 +114,19 @@ class Session:
         self._cluster, self._size, self._keep = cluster, size, keep
         self._file = cluster.directory / "backup"
 
-    def measure(self, seconds: float) -> None:
-        """Start the cluster, fill it and measure. `seconds`: of the puts; 0: no puts and no writer."""
+    def measure(self, seconds: float, *, repeats: bool = True) -> None:
+        """Start the cluster, fill it and measure.
+
+        Args:
+            seconds: The duration of the puts. With 0, there are no puts and no writer.
+            repeats: Whether the operations are repeated while a client writes.
+        """
         cluster = self._cluster
         with self._step("the cluster"), cluster:
             self._fill()
             term = cluster.term()
             self._at_rest()
-            if seconds:
+            if seconds and repeats:
                 self._beside_writer(min(3.0, seconds))
             with self._step("elections"):
                 self._note("elections", cluster.term() - term)
@@ -349,7 +354,9 @@ def operations(options: Options) -> Iterator[Row]:
         for name, cluster in clusters.items():
             if cluster is not None:
                 session = Session(cluster, size, partial(_keep, _kept_at(size, name), when))
-                session.measure(round(5 * options.seconds))
+                session.measure(
+                    round(7 * options.seconds), repeats=size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1
+                )
                 figures[name] = session.figures
                 failures += session.failures
             elif _kept_at(size, name).exists():

@@ -204,10 +204,10 @@ def batch_cost(options: Options) -> Iterator[Row]:
         # polling would count as work
         systems: dict[str, System] = {
             name: stack.enter_context(Ours(settings="busy_poll_us = 0", tree=tree))
-            for name, tree in trees_of(options, plain=True).items()
+            for name, tree in trees_of(options).items()
         }
         systems["upper bound"] = stack.enter_context(UpperBound())
-        for name in turns(list(systems), 3 * options.rounds):  # the kernel only samples these times
+        for name in turns(list(systems), 2 * options.rounds):  # the kernel only samples these times
             with alone(systems, name) as system:
                 before = system.cpu_parts_s()
                 count = wrk(system, 1, options.seconds).per_s * options.seconds
@@ -222,7 +222,7 @@ def batches(options: Options) -> Iterator[Row]:
     """100 puts in one atomic request, 8 requests under way."""
     row = Row("puts/s in atomic batches of 100, 8 outstanding", "1/s", {"best etcd": 1.5})
     with ExitStack() as stack:
-        systems = _peers(stack, trees_of(options, plain=True))
+        systems = _peers(stack, trees_of(options))
         for name in turns(list(systems), options.rounds):
             with alone(systems, name) as system:
                 seen = wrk(system, 8, options.seconds, BATCH=100)
@@ -237,7 +237,7 @@ def batches(options: Options) -> Iterator[Row]:
 def reads(options: Options) -> Iterator[Row]:
     """Linearizable GET, 64 connections, on the leader, on a follower, and spread over all nodes."""
     with ExitStack() as stack:
-        systems = _peers(stack, trees_of(options, plain=True))
+        systems = _peers(stack, trees_of(options))
         for system in systems.values():
             for _ in range(2):  # random keys: nearly all of 1,000 are there after twice 1 s
                 wrk(system, 64, 1.0, KEYS=1000)
@@ -371,7 +371,7 @@ def snapshot_stall(options: Options) -> Iterator[Row]:
     """A snapshot of a `Shared` with a million items, on three nodes at once."""
     stall = Row("longest stall of the event loop during a snapshot of a million items", "ms", {STALL_GOAL: 1.0}, below=True)
     words, tree, elections = [sys.executable, str(HERE / "snapshot_stall.py")], trees_of(options)["ours"], 0
-    for name in turns(["ours"], options.rounds):
+    for name in turns(["ours"], 1):  # three nodes give three samples of the longest stall
         done = subprocess.run(words, capture_output=True, text=True, timeout=900, check=False, env=importing(tree))
         if done.returncode != 0:
             raise BenchError(f"snapshot_stall.py failed: {done.stderr.strip().splitlines()[-1:]}")

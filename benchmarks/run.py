@@ -65,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--rounds", type=at_least_one, default=3, help="rounds of each row (default 3; command-line: 15 at least)"
     )
     parser.add_argument("--seconds", type=float, default=3.0, help="of each closed loop (default 3)")
-    parser.add_argument("--repetitions", type=at_least_one, default=15, help="of each fail-over and transfer (default 15)")
+    parser.add_argument("--repetitions", type=at_least_one, default=11, help="of each fail-over and transfer (default 11)")
     parser.add_argument("--quick", action="store_true", help="one short round of each, to see that it runs")
     parser.add_argument(
         "--tls",
