@@ -1,4 +1,4 @@
-"""Writes the tables of docs/performance.md, the README's figures and the plot, from the published results of the benchmarks."""
+"""Writes the tables of docs/performance.md, the README's figures and the plot, from the published run of the benchmarks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import math
 import re
 import statistics
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -17,10 +17,11 @@ from scripts.generated_blocks import filled, table
 PAGE: Final = Path("docs/performance.md")
 README: Final = Path("README.md")
 PLOT: Final = Path("docs/images/etcd.svg")
-RESULTS: Final = Path("benchmarks/results")
-PUBLISHED: Final = ("operations-0.3.0.json", "bench-amd-epyc.json")
-"""The newest run comes first. Each table is taken from the first run that has its rows."""
+PUBLISHED: Final = Path("benchmarks/results/published.json")
+"""The last complete run of `make bench`."""
 
+_CONNECT: Final = "connect: "
+_ZOOKEEPER: Final = "ZooKeeper with kazoo"
 _KEYS: Final = "1,000,000 keys of 100 bytes: "
 _BYTES: Final = "262,144 keys of 4,096 bytes: "
 _RATES: Final = {
@@ -45,6 +46,7 @@ _HEADLINE: Final = (
     "linearizable GET/s, 64 connections, on the leader",
     "kill -9 of the leader: time without a successful write (median)",
 )
+_CONNECT_HEADLINE: Final = {"writes, 1 thread": "one thread", "writes, 16 threads": "16 threads"}
 _MACHINE_LIMITS: Final = {"backup": "copy, SHA-256 and sync", "digest": "SHA-256 of the bytes"}
 
 
@@ -69,118 +71,112 @@ class Row:
         return f"{self.data['ratios'][peer]:.2f}" if peer in self.data["ratios"] else ""
 
     @property
-    def etcd(self) -> str | None:
-        """The version of etcd that was best in this row, through its JSON gateway."""
-        peers = [peer for peer in self.data["ratios"] if re.fullmatch(r"best etcd|etcd [\d.]+", peer)]
+    def peer(self) -> str | None:
+        """ZooKeeper, or the version of etcd that was best in this row, through its JSON gateway."""
+        peers = [peer for peer in self.data["ratios"] if re.fullmatch(rf"best etcd|etcd [\d.]+|{_ZOOKEEPER}", peer)]
         return "best etcd" if "best etcd" in peers else min(peers, key=self.advantage, default=None)
+
+    def cells(self) -> list[str]:
+        """Return our figure, the peer's figure and their ratio."""
+        return [self.figure(), self.figure(self.peer), self.ratio(self.peer)]
 
     def advantage(self, peer: str) -> float:
         """Return how many times better ours is. Below 1, the peer is better."""
         return self.data["ratios"][peer] ** (-1 if self.data["goal_is_at_most"] else 1)
 
 
-@dataclass(frozen=True)
-class Run:
-    """The rows of one result file whose names match a pattern."""
-
-    file: str
-    about: dict[str, Any]
-    rows: dict[str, Row]
-
-    @classmethod
-    def having(cls, pattern: str) -> Run:
-        """Return the newest published run with such rows.
-
-        Raises:
-            ValueError: No published run has any.
-        """
-        for file in PUBLISHED:
-            document = json.loads((RESULTS / file).read_text("utf-8"))
-            if rows := {row["name"]: Row(row) for row in document["rows"] if re.match(pattern, row["name"])}:
-                return cls(file, document["about"], rows)
-        raise ValueError(f"no file in PUBLISHED has a row that matches {pattern}")
-
-    @property
-    def version(self) -> str:
-        number, is_early, _ = self.about["version"].partition(".dev")
-        return f"a development version of {number}" if is_early else f"version {number}"
-
-    def table(self, heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
-        """Return a table below the version, the machine and the file that it comes from."""
-        source = f"[{self.file}](../{RESULTS}/{self.file})"
-        return f"Measured with **{self.version}** on {self.about['machine']}. Source: {source}.\n\n{table(heads, rows)}"
-
-
 def pages() -> dict[Path, str]:
     """Return the text of the page, the README and the plot."""
-    rates, operations = Run.having("|".join(map(re.escape, _RATES))), Run.having(f"{_KEYS}|{_BYTES}")
+    run = json.loads(PUBLISHED.read_text("utf-8"))
+    rows = {row["name"]: Row(row) for row in run["rows"]}
+    number, is_early, _ = run["about"]["version"].partition(".dev")
+    version = f"a development version of {number}" if is_early else f"version {number}"
+    source = f"[{PUBLISHED.name}](../{PUBLISHED})"
     blocks = {
-        "etcd": rates.table(("measurement", "ours", "etcd", "÷ etcd", "÷ etcd's gRPC", "÷ upper bound"), _rates(rates)),
-        "operations": operations.table(
-            ("operation", "a million keys: ours", "etcd", "÷ etcd", "1 GiB: ours", "etcd", "÷ etcd"), _operations(operations)
+        "run": f"The tables were measured with **{version}** on {run['about']['machine']}. {source} has every round.",
+        "etcd": table(("measurement", "ours", "etcd", "÷ etcd", "÷ etcd's gRPC", "÷ upper bound"), _rates(rows)),
+        "connect": table(
+            ("calls", "ours", "ZooKeeper", "÷ ZooKeeper"),
+            ([name, *row.cells()] for name, row in _below(rows, _CONNECT).items()),
         ),
-        "command-line": _with_peers(Run.having(r"raftctl (?!.*TLS).*: start to end")),
-        "library": _with_peers(Run.having("library writes")),
+        "operations": table(
+            ("operation", "a million keys: ours", "etcd", "÷ etcd", "1 GiB: ours", "etcd", "÷ etcd"), _operations(rows)
+        ),
+        "command-line": _with_peers(rows, "raftctl "),
+        "library": _with_peers(rows, "library writes|longest stall"),
     }
     return {
         PAGE: filled(PAGE, blocks),
-        README: filled(README, {"headline": _headline(rates, operations)}),
-        PLOT: _plot(rates, operations),
+        README: filled(README, {"headline": _headline(rows, version)}),
+        PLOT: _plot(rows, version),
     }
 
 
-def _rates(run: Run) -> Iterator[list[str]]:
+def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
+    """Return the rows whose names have a prefix, by the rest of their names."""
+    return {name.removeprefix(prefix): row for name, row in rows.items() if name.startswith(prefix)}
+
+
+def _rates(rows: dict[str, Row]) -> Iterator[list[str]]:
     for name, title in _RATES.items():
-        row = run.rows[name]
-        yield [title, row.figure(), row.figure(row.etcd), *map(row.ratio, (row.etcd, "best etcd gRPC", "upper bound"))]
+        yield [title, *rows[name].cells(), *map(rows[name].ratio, ("best etcd gRPC", "upper bound"))]
 
 
-def _operations(run: Run) -> Iterator[list[str]]:
-    for name in (name.removeprefix(_KEYS) for name in run.rows if name.startswith(_KEYS) and "terms" not in name):
-        rows = run.rows[_KEYS + name], run.rows[_BYTES + name]
-        title = name.replace("beside nothing", "alone").replace("beside", "during")
-        yield [title, *(cell for row in rows for cell in (row.figure(), row.figure(row.etcd), row.ratio(row.etcd)))]
+def _operations(rows: dict[str, Row]) -> Iterator[list[str]]:
+    for name, row in _below(rows, _KEYS).items():
+        if "terms" not in name:
+            title = name.replace("beside nothing", "alone").replace("beside", "during")
+            yield [title, *row.cells(), *(rows[_BYTES + name].cells() if _BYTES + name in rows else [""] * 3)]
     for name, limit in _MACHINE_LIMITS.items():
-        cells = (cell for size in (_KEYS, _BYTES) for cell in (run.rows[size + name].figure(limit), "", ""))
+        cells = (cell for size in (_KEYS, _BYTES) for cell in (rows[size + name].figure(limit), "", ""))
         yield [f"the machine's limit: {limit}", *cells]
 
 
-def _with_peers(run: Run) -> str:
-    rows = []
-    for name, row in run.rows.items():
-        peers = [peer for peer in row.data["ratios"] if re.match("PySyncObj|patronictl|pip", peer)]
-        ratios = "; ".join(f"{row.ratio(peer)} ({peer})" for peer in peers)
-        rows.append((name.removesuffix(": start to end").replace("writes/s", "writes"), row.figure(), ratios))
-    return run.table(("measurement", "ours", "÷ peer"), rows)
+def _with_peers(rows: dict[str, Row], pattern: str) -> str:
+    shown = []
+    for name, row in rows.items():
+        if re.match(pattern, name):
+            peers = [peer for peer in row.data["ratios"] if re.match("PySyncObj|patronictl|pip", peer)]
+            ratios = "; ".join(f"{row.ratio(peer)} ({peer})" for peer in peers)
+            shown.append((name.removesuffix(": start to end").replace("writes/s", "writes"), row.figure(), ratios))
+    return table(("measurement", "ours", "÷ peer"), shown)
 
 
-def _headline(rates: Run, operations: Run) -> str:
-    shown = [(_RATES[name], rates.rows[name], rates) for name in _HEADLINE]
+def _headline(rows: dict[str, Row], version: str) -> str:
+    shown = {_RATES[name]: rows[name] for name in _HEADLINE}
     for title, size in (("a million small keys", _KEYS), ("1 GiB of large values", _BYTES)):
-        shown.append((f"rebuild a node with {title}", operations.rows[f"{size}rejoin, until a voter"], operations))
-    rows = [(title, row.figure(), row.figure(row.etcd), run.version) for title, row, run in shown]
-    return "Three nodes on two virtual cores, with HTTP and fsync on both sides:\n\n" + table(
-        ("measurement", "raft_engine", "etcd", "measured with"), rows
-    )
+        shown[f"rebuild a node with {title}"] = rows[f"{size}rejoin, until a voter"]
+    shown |= {f"writes through `connect`, {callers}": rows[_CONNECT + name] for name, callers in _CONNECT_HEADLINE.items()}
+    cells = [
+        (title, row.figure(), f"{row.figure(row.peer)} ({'ZooKeeper' if row.peer == _ZOOKEEPER else 'etcd'})")
+        for title, row in shown.items()
+    ]
+    heading = f"These figures are for {version}, with three nodes on two virtual cores and fsync on both sides:"
+    return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), cells)}"
 
 
-def _plot(rates: Run, operations: Run) -> str:
+def _plot(all_rows: dict[str, Row], version: str) -> str:
     """Return an SVG with a bar for each comparison. The plot is drawn here so that `--check` can compare it exactly."""
-    groups = [(f"Writes and reads, with {rates.version}", {_RATES[name]: rates.rows[name] for name in _RATES})]
-    for title, size in (("A million small keys", _KEYS), ("1 GiB of large values", _BYTES)):
-        rows = {name.removeprefix(size): row for name, row in operations.rows.items() if name.startswith(size)}
-        chosen = {name: row for name, row in rows.items() if not re.search("percentile|terms|compared|memory|digest", name)}
-        groups.append((f"{title}, with {operations.version}", chosen))
-    middle, per_doubling, step = 460, 90, 20
+    groups = [("Writes and reads, compared with etcd", {title: all_rows[name] for name, title in _RATES.items()})]
+    for title, prefix in (
+        ("Calls through connect, compared with ZooKeeper and kazoo", _CONNECT),
+        ("A million small keys, compared with etcd", _KEYS),
+        ("1 GiB of large values, compared with etcd", _BYTES),
+    ):
+        left_out = "percentile|terms|compared|memory|digest|worst|task|httpx"
+        groups.append(
+            (title, {name: row for name, row in _below(all_rows, prefix).items() if not re.search(left_out, name)})
+        )
+    middle, per_doubling, step, longest = 500, 70, 20, 200
     parts, y = [], 60
     for title, rows in groups:
         y += step + 10
         parts.append(f'<text x="16" y="{y}" font-weight="600">{html.escape(title)}</text>')
         for name, row in rows.items():
-            if row.etcd is not None:
+            if row.peer is not None:
                 y += step
-                times = row.advantage(row.etcd)
-                width = per_doubling * math.log2(times)
+                times = row.advantage(row.peer)
+                width = max(-longest, min(per_doubling * math.log2(times), longest))
                 colour, label = (
                     ("#2f6fde", f"{times:.1f} times better") if width >= 0 else ("#d9730d", f"{1 / times:.1f} times worse")
                 )
@@ -194,9 +190,9 @@ def _plot(rates: Run, operations: Run) -> str:
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 840 {y + 24}" width="840" font-family="system-ui, sans-serif"',
             ' font-size="13" fill="#1f2933"><rect width="100%" height="100%" rx="8" fill="#fff"/>',
-            '<text x="16" y="28" font-size="16" font-weight="600">raft_engine compared with etcd</text>',
+            f'<text x="16" y="28" font-size="16" font-weight="600">raft_engine and its peers, with {version}</text>',
             '<text x="16" y="48" fill="#52606d">Three nodes on two cores. The scale is logarithmic.</text>',
-            f'<text x="{middle - 8}" y="68" text-anchor="end" fill="#b45a00">← etcd is better</text>',
+            f'<text x="{middle - 8}" y="68" text-anchor="end" fill="#b45a00">← the peer is better</text>',
             f'<text x="{middle + 8}" y="68" fill="#2f6fde">raft_engine is better →</text>',
             f'<path d="M{middle} 56V{y + 8}" stroke="#9aa5b1"/>',
             *parts,
