@@ -84,7 +84,7 @@ class _LoopSignal:
 
 
 class _ThreadSignal:
-    """The flag is set while the lock is free. A `threading.Event` costs several times as much."""
+    """The flag is set while the lock is free. A `threading.Event` would run more Python code."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

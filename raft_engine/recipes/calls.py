@@ -214,7 +214,7 @@ class Method(Generic[P, R]):
         Raises:
             TypeError: The arguments do not fit the method.
         """
-        if not kwargs and len(self.required) <= len(args) <= len(self._by_position):  # `bind` takes five times as long
+        if not kwargs and len(self.required) <= len(args) <= len(self._by_position):  # `bind` is slow
             return {name: value for name, value in zip(self._by_position, args, strict=False) if value is not machine}
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}

@@ -164,7 +164,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):
-    """The fields of `RaftMetrics` that every write needs. They cost a tenth of the complete metrics."""
+    """The fields of `RaftMetrics` that every write needs. They are cheaper than the complete metrics."""
 
     leader: NodeId | None
     applied: LogId
