@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix docs pictures pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix docs pictures pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -133,7 +133,7 @@ pictures: $(TOOLS) ## Take the pictures of docs/images again, from a local clust
 
 pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UPGRADE=1 takes the newest versions
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make pins" \
-		$(if $(UPGRADE),--upgrade) --group dev --group docs --group release --output-file constraints.txt pyproject.toml
+		$(if $(UPGRADE),--upgrade) --group dev --group docs --group mutation --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
@@ -181,6 +181,11 @@ traces: $(TOOLS) ## Runs of the simulator are behaviours of the specification, a
 
 mutants: $(TOOLS) ## How many seeds the simulator needs to find each of the known bugs: measures what the table lacks; AFRESH=1 all of it
 	@$(BIN)/python tests/simulation/mutants.py --table --jobs 2 $(if $(AFRESH),--afresh)
+
+mutation: $(TOOLS) ## Small bugs, one at a time, in the triggers, the rules of plans, the runner, locks and queues: a test must fail for each; PARTS="locks" for some
+	$(INSTALL) --constraint constraints.txt --group mutation
+	@$(IN_SANDBOX) $(BIN)/python -m tests.campaigns.mutation --jobs $(JOBS) $(PARTS)
+	@rm -rf $(SANDBOX)
 
 bench: $(TOOLS) ## Every claim of speed, beside its peers in one run, which updates the manual's figures; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
 	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null

@@ -35,7 +35,9 @@ def test_every_tool_of_development_is_pinned_within_its_bounds():
     lines = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
     pins = [Requirement(line) for line in lines if not line.startswith("#")]
     group = runpy.run_path(str(ROOT / "setup.py"))["requirements"]
-    for wanted in map(Requirement, [*PROJECT["dependencies"], *group("dev"), *group("docs"), *group("release")]):
+    for wanted in map(
+        Requirement, [*PROJECT["dependencies"], *group("dev"), *group("docs"), *group("mutation"), *group("release")]
+    ):
         versions = [next(iter(pin.specifier)).version for pin in pins if pin.name == canonicalize_name(wanted.name)]
         assert versions, f"{wanted} is not pinned; run: make pins"
         assert all(version in wanted.specifier for version in versions), f"{wanted} is pinned to {versions}; run: make pins"
