@@ -1,6 +1,6 @@
 """Plant one bug at a time in the code that decides most, and check that a test fails for each.
 
-    python -m tests.campaigns.mutation [--again] [--jobs 2] [PART…] [--tests FILE…]
+    python -m tests.campaigns.mutation [--again] [--seconds S] [--jobs 2] [PART…] [--tests FILE…]
 
 mutmut makes the mutants. Its runner is not used, because that runner leaves out decorated functions, such as the
 commands of locks and queues, and runs every test that enters a mutated function. Here a first run notes the tests in
@@ -17,6 +17,7 @@ from __future__ import annotations
 import argparse
 import gc
 import json
+import math
 import os
 import resource
 import signal
@@ -57,20 +58,21 @@ def _files(directory: str, names: str) -> list[str]:
 PARTS = {
     "triggers": Part(
         ["raftctl/actions/triggers.py", "raftctl/checks/trigger_rules.py"],
-        _files("tests/raftctl/test_", "triggers explain maintenance"),
+        _files("tests/raftctl/test_", "triggers"),
         is_pure=True,
     ),
     "rules": Part(
         _files("raftctl/checks/", "member_rules rejoin_rules restore_rules backup_rules"),
-        _files("tests/raftctl/test_", "member rejoin rejoin_protection backup backup_restore maintenance"),
+        _files("tests/raftctl/test_", "member rejoin backup backup_restore"),
         is_pure=True,
     ),
     "runner": Part(
         ["raftctl/runbook/runner.py"],
-        _files("tests/raftctl/test_", "runbook_framework runbook_lock step_rules runs repeated_runs takeover toml_runbook"),
+        _files("tests/raftctl/test_", "runbook_framework runbook_lock runs repeated_runs"),
     ),
     "locks": Part(
-        _files("raft_engine/recipes/", "locks waiting"), _files("tests/recipes/test_", "locks queues leases recipes")
+        _files("raft_engine/recipes/", "locks waiting"),
+        _files("tests/recipes/test_", "locks queues"),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state leases"),
@@ -123,12 +125,13 @@ _WORK: list[Callable[[], Any]] = []
 class Campaign:
     """A pytest plugin that runs the collected tests against the mutants of one part."""
 
-    def __init__(self, part: Part, wanted: Callable[[str], bool], jobs: int) -> None:
+    def __init__(self, part: Part, wanted: Callable[[str], bool], jobs: int, seconds: float) -> None:
         self.sources = [Source(ROOT, path, wanted) for path in part.sources]
         self.mutants = [mutant for source in self.sources for mutant in source.mutants]
         self.survivors: list[Mutant] = []
         self._is_pure = part.is_pure
         self._jobs = jobs
+        self._seconds = seconds
         self._items: list[pytest.Item] = []
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
@@ -146,7 +149,8 @@ class Campaign:
         reaching = defaultdict(list)
         for trial in sorted(trials, key=lambda trial: trial.cpu_s):
             for name in trial.reached:
-                reaching[name].append(trial)
+                if sum(earlier.cpu_s for earlier in reaching[name]) < self._seconds:
+                    reaching[name].append(trial)
         attempts = (partial(self._survives, mutant, reaching[mutant.name]) for mutant in self.mutants)
         for mutant, survives in zip(self.mutants, self._map(attempts), strict=True):
             if survives:
@@ -200,7 +204,7 @@ def run_part(name: str, options: argparse.Namespace) -> bool:
         existing.add(mutant)
         return mutant not in equivalent and (earlier is None or mutant in earlier)
 
-    campaign = Campaign(PARTS[name], wanted, options.jobs)
+    campaign = Campaign(PARTS[name], wanted, options.jobs, options.seconds)
     print(f"{name}: trying {len(campaign.mutants)} of {len(existing)} mutants", flush=True)
     arguments = ["-qq", "--capture=sys", "--tb=no", "-p", "no:cacheprovider", "-o", "faulthandler_timeout=0"]
     if pytest.main([*arguments, *(options.tests or PARTS[name].tests)], plugins=[campaign]) != pytest.ExitCode.OK:
@@ -221,6 +225,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}; all by default")
     parser.add_argument("--again", action="store_true", help="try only the survivors of the last run")
     parser.add_argument("--tests", nargs="+", help="run these tests instead of the part's own")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="try a mutant for about so much CPU time at most")
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()
     if unknown := [name for name in options.parts if name not in PARTS]:
