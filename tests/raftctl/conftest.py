@@ -77,21 +77,26 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture
-def killer(raftctl: Program, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Killer:
-    return Killer(raftctl, monkeypatch)
+def among_fakes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Prepare raftctl for fake clusters. A test that serves one itself needs this fixture, or `killer`.
 
-
-@pytest.fixture
-def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch):
-    """A `FakeCluster`, or the subclass that the test's module names as `CLUSTER`.
-
-    Commands for it are built once, as building takes as long as running. Tests without a cluster
-    load them on demand, as the program does. Journals are not synced, as no machine crashes here.
-    A fake node answers a probe at once, so a pause of the test's process must not make it seem slow.
+    The commands are built once, as building takes as long as running. Other tests load them on
+    demand, as the program does. Journals are not synced, as no machine crashes here. A fake node
+    answers a probe at once, so a pause of the test's process must not make it seem slow.
     """
     monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", 600)
     monkeypatch.setattr(program, "root", lambda: ROOT)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
+
+
+@pytest.fixture
+def killer(raftctl: Program, clock: Clock, among_fakes: None, monkeypatch: pytest.MonkeyPatch) -> Killer:
+    return Killer(raftctl, monkeypatch)
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest, among_fakes: None):
+    """A `FakeCluster`, or the subclass that the test's module names as `CLUSTER`."""
     with getattr(request.module, "CLUSTER", FakeCluster)().serving() as fake:
         yield fake
     assert fake.sins == []

@@ -19,7 +19,7 @@ def fixes(raftctl, rule):
     return [one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"] if one["rule"] == rule]
 
 
-def test_two_voters_without_data_can_rejoin_in_turn(raftctl):
+def test_two_voters_without_data_can_rejoin_in_turn(raftctl, among_fakes):
     with RejoinCluster(range(1, 6)).serving() as cluster:
         cluster.lose(4)
         cluster.lose(5)

@@ -380,14 +380,14 @@ def test_a_rule_of_way_b_that_does_not_hold_refuses_with_its_numbers(cluster: Re
     assert [] == cluster.mutations
 
 
-def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl):
+def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl, among_fakes):
     with RejoinCluster((1, 2)).serving() as cluster:
         raftctl("rejoin-node 2 --yes --confirm demo")
     away = cluster.paths[cluster.paths.index("/v1/node/stop-raft") : cluster.paths.index("/v1/node/start-raft")]
     assert away == ORDER[:4]
 
 
-def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl, clock):
+def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl, clock, among_fakes):
     with RejoinCluster((1, 2)).serving() as cluster:
         cluster.answers("/v1/node/start-raft", problem(500, "start_failed"))
         raftctl("rejoin-node 2 --yes --confirm demo", code=None)
@@ -395,7 +395,7 @@ def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftc
     assert levers[levers.index("/v1/node/restore") + 1] == "/v1/node/start-raft"
 
 
-def test_with_two_voters_the_other_one_must_campaign(raftctl):
+def test_with_two_voters_the_other_one_must_campaign(raftctl, among_fakes):
     with RejoinCluster((1, 2)).serving() as cluster:
         cluster.nodes[1]["runtime_config"]["enable_elect"] = False
         error = raftctl("rejoin-node 2 --yes --confirm demo -o json", code=5).error

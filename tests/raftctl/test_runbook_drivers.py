@@ -251,7 +251,7 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
 
 
 @pytest.mark.parametrize("line", ["rejoin-node 3 --yes --confirm demo", "rolling-restart --only 3 --yes"])
-def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, line):
+def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, line, among_fakes):
     with RejoinCluster().serving() as cluster:
         cluster.answers("/v1/node/stop-raft", httpx.ReadError("reset"))
         assert "retrying for up to 7 s" in raftctl(f"{line} --timeout 7s").err
