@@ -2,7 +2,7 @@
 interfaces.
 
 A `Cluster` starts `python -m raft_engine serve` once per node, speaks HTTP with it and runs
-`raftctl` beside it. Nothing here imports the engine. Waiting means asking until it is so:
+`raftctl` beside it. Nothing here calls the engine. Waiting means asking until it is so:
 `/v1/status` is a long poll, so an answer comes when something changed.
 """
 
@@ -30,6 +30,7 @@ from typing import Any, ClassVar, Self
 
 import httpx
 
+from tests.acceptance import forked
 from tests.polling import DEADLINE_S, NotSoError, wait_until
 from tests.ports import free_ports
 
@@ -550,16 +551,7 @@ raft = "{node.raft_address}"
         """Run raftctl as a script does (no terminal), with `more` in its environment; it must exit
         with `code` (None: any). The command is never repeated.
         """
-        done = subprocess.run(
-            [sys.executable, "-m", "raftctl", *arguments],
-            cwd=self.directory,
-            env=self.environment(**more or {}),
-            input=stdin or "",
-            capture_output=True,
-            text=True,
-            timeout=4 * DEADLINE_S,
-            check=False,
-        )
+        done = forked.run(arguments, self.environment(**more or {}), cwd=self.directory, stdin=stdin or "")
         ran = Ran(arguments, done.returncode, done.stdout, done.stderr)
         self.ran.append(ran)
         assert code in {None, ran.code}, f"not {code}:\n{ran.transcript()}"

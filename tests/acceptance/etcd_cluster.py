@@ -24,6 +24,7 @@ import pytest
 from raftctl.client.etcd.messages import Status, members_of, status_of
 from raftctl.client.etcd.protobuf import encode
 from raftctl.client.listening import accepts_connections
+from tests.acceptance import forked
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.ports import free_ports, is_free
 
@@ -217,9 +218,7 @@ class EtcdCluster:
         process.wait()
 
     def raftctl(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "raftctl", *words]
-        env = environment(self.folder) | variables
-        return subprocess.run(command, capture_output=True, text=True, env=env, timeout=120, check=False)
+        return forked.run(words, environment(self.folder) | variables)
 
     def done(self, *words: str, **variables: str) -> str:
         """Return what a command printed that must succeed."""

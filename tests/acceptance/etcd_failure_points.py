@@ -38,7 +38,7 @@ from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
 
-forked.preload("grpc", "yaml", etcd_faults.__name__, ControlPlane.__module__)
+forked.preload(etcd_faults.__name__, ControlPlane.__module__)
 
 RUNS = {
     "rejoin-cp1": "rejoin-node cp1",

@@ -1,6 +1,7 @@
 """raftctl in a process of its own, forked from one that has already imported it.
 
-Imports take most of the CPU time of a short command, and a campaign runs thousands of commands.
+Imports take most of the CPU time of a short command, and the tests and campaigns run thousands of commands.
+The commands of the manual's pages are not forked, so those tests also cover the start of the program.
 """
 
 from __future__ import annotations
@@ -17,11 +18,14 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection, wait
+from multiprocessing.util import get_temp_dir
 from pathlib import Path
 from typing import Self
+from unittest import mock
 
 import raftctl
 from raftctl.__main__ import main
+from tests.polling import DEADLINE_S
 
 _SERVER = multiprocessing.get_context("forkserver")
 _STATUS = threading.Lock()
@@ -30,20 +34,29 @@ _MODULES = [one.name for one in pkgutil.walk_packages(raftctl.__path__, "raftctl
 _LIBRARIES = (
     *("anyio", "certifi", "cryptography.x509", "encodings.idna", "httpcore", "tomli", "tomlkit", "typer.rich_utils"),
     *("pydantic.fields", "pydantic.main", "pydantic.type_adapter", "typer._adapters", "zoneinfo", "_strptime"),
+    *("grpc", "yaml"),
 )
 """What raftctl imports only when it needs it. The server passes over a module that does not exist."""
 
 
+_SOCKET_DIRECTORY_MAX = 70
+"""The server listens on a socket below the temporary directory, and the path of a socket has at most 107 bytes."""
+
+
 def preload(*modules: str) -> None:
-    """Name the modules that the server imports besides raftctl. Call this before the first command."""
-    _SERVER.set_forkserver_preload([*_MODULES, *_LIBRARIES, __name__, *modules])
+    """Name further modules that the server imports. Call this before the first command."""
+    _MODULES.extend(modules)
+    _SERVER.set_forkserver_preload([*_MODULES, *_LIBRARIES, __name__])
 
 
-def _child(words, env, output: Connection, errors: str | None, before) -> None:
+def _child(words, env, output: Connection, errors: str | None, before, cwd, stdin: str) -> None:
     gc.freeze()  # a collection would copy every page of the server
+    os.dup2(os.open(stdin, os.O_RDONLY), 0)
+    sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115 (open until the process ends)
     os.dup2(output.fileno(), 1)
-    os.dup2(os.open(errors, os.O_WRONLY) if errors else 1, 2)
+    os.dup2(os.open(errors, os.O_WRONLY | os.O_APPEND) if errors else 1, 2)
     output.close()
+    os.chdir(cwd)
     os.environ.clear()
     os.environ.update(env)
     sys.argv = ["raftctl", *words]
@@ -58,6 +71,7 @@ class Forked:
 
     Args:
         before: A picklable function that the new process calls first, for example to plant a fault.
+        stdin: The name of the file that is the command's standard input.
     """
 
     def __init__(
@@ -66,10 +80,14 @@ class Forked:
         env: Mapping[str, str],
         before: Callable[[], object] | None = None,
         errors: str | None = None,
+        cwd: Path = Path(),
+        stdin: str = os.devnull,
     ) -> None:
         reading, writing = _SERVER.Pipe(duplex=False)
         with reading, writing:
-            self._process = _SERVER.Process(target=_child, args=([*words], dict(env), writing, errors, before))
+            self._process = _SERVER.Process(
+                target=_child, args=([*map(str, words)], dict(env), writing, errors, before, cwd, stdin)
+            )
             with _STATUS:
                 self._process.start()
             self.lines = os.fdopen(os.dup(reading.fileno()), encoding="utf-8", errors="replace")
@@ -100,12 +118,27 @@ class Forked:
 
 
 def run(
-    words: Sequence[str], env: Mapping[str, str], before: Callable[[], object] | None = None
+    words: Sequence[str],
+    env: Mapping[str, str],
+    before: Callable[[], object] | None = None,
+    *,
+    cwd: Path = Path(),
+    stdin: str = "",
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end."""
-    with tempfile.NamedTemporaryFile() as errors, Forked(words, env, before, errors.name) as command:
-        printed = command.lines.read()
-        return subprocess.CompletedProcess(words, command.wait(), printed, Path(errors.name).read_text("utf-8"))
+    """Run a command to its end. A command that hangs is killed, and the exit code shows that."""
+    with tempfile.NamedTemporaryFile() as errors, tempfile.NamedTemporaryFile() as given:
+        Path(given.name).write_text(stdin, "utf-8")
+        with Forked(words, env, before, errors.name, cwd, given.name) as command:
+            limit = threading.Timer(4 * DEADLINE_S, command.send_signal, [signal.SIGKILL])
+            limit.start()
+            try:
+                printed, code = command.lines.read(), command.wait()
+            finally:
+                limit.cancel()
+        return subprocess.CompletedProcess(words, code, printed, Path(errors.name).read_text("utf-8"))
 
 
 preload()
+if len(os.fsencode(tempfile.gettempdir())) > _SOCKET_DIRECTORY_MAX:
+    with mock.patch.object(tempfile, "tempdir", "/tmp"):
+        get_temp_dir()  # multiprocessing keeps the first answer

@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +21,7 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.text import human_bytes
 from tests.acceptance.cluster import DEADLINE_S, wait_until
-from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd, needs_etcdctl
+from tests.acceptance.etcd_cluster import CALM, EtcdCluster, environment, needs_etcd, needs_etcdctl
 from tests.certificates import SERVER, Authority
 
 pytestmark = needs_etcd
@@ -305,7 +307,9 @@ def test_client_certificates(tmp_path: Path):
 
 def test_without_the_extra_one_sentence_names_the_command(cluster: EtcdCluster, tmp_path: Path):
     (tmp_path / "grpc.py").write_text("raise ImportError('none')\n", "utf-8")
-    result = cluster.raftctl("status", PYTHONPATH=str(tmp_path))
+    variables = environment(cluster.folder) | {"PYTHONPATH": str(tmp_path)}
+    command = [sys.executable, "-m", "raftctl", "status"]  # a forked raftctl has grpc already
+    result = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr.count("\n")) == (3, 2)
     assert "pip install 'raftctl[etcd]'" in result.stderr
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
+from functools import partial
 
 import pytest
 
-from tests.acceptance import lost_runner
-from tests.acceptance.cluster import DEADLINE_S, Load, missing, wait_until
+from tests.acceptance import forked, lost_runner
+from tests.acceptance.cluster import Load, missing, wait_until
 from tests.acceptance.etcd_cluster import EtcdCluster, environment, needs_etcd
 from tests.acceptance.lived_in import LivedIn
 
@@ -21,8 +21,7 @@ def lose_after(steps: str, line: str, env: dict[str, str], after=lambda _step: N
     for step in steps.split():
 
         def is_lost(step=step) -> bool:
-            command = [sys.executable, lost_runner.__file__, step, *line.split()]
-            done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
+            done = forked.run(line.split(), env, partial(lost_runner.lose_after, step))
             assert done.returncode in {lost_runner.LOST, 5}, (step, done.returncode, done.stderr)
             return done.returncode == lost_runner.LOST
 

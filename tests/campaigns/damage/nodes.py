@@ -1,6 +1,6 @@
 """The cluster of the damage campaign: its files, its processes and requests to them.
 
-`tests/acceptance/cluster.py` starts a new interpreter for each node and command, as a user does. This
+`tests/acceptance/cluster.py` starts a new interpreter for each node, as a user does. This
 cluster forks them from a process that has imported both programs (`programs.py`), for two reasons.
 Imports would take most of the CPU time of a round. And a forked child can change the engine before it
 runs: it makes the log segments small, and can take out one layer of the protection against damage.
