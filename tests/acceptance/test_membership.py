@@ -55,7 +55,6 @@ def test_a_node_that_joined_knows_the_id_of_its_cluster_and_keeps_it(grown: Clus
     grown[4].wait(lambda status: status["leader"] is not None, "a leader")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

@@ -817,7 +817,6 @@ async def test_the_memory_for_replies_is_bounded(app, client, monkeypatch):
 # --- what is wrong with a request -----------------------------------------------------------------
 
 
-@pytest.mark.sampled(11)
 @pytest.mark.parametrize("row", MUTATIONS, ids=lambda row: row.path)
 @pytest.mark.parametrize(
     "body",
@@ -902,16 +901,13 @@ async def test_a_bad_wait_is_400_and_nothing_happens(node, client, row):
     assert (reply.status_code, node.calls, node.raft.trigger.calls) == (400, [], [])
 
 
-@pytest.mark.sampled(11)
 @pytest.mark.parametrize("row", ENDPOINTS, ids=lambda row: row.path)
-@pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "PATCH", "TRACE", "BREW"])
-async def test_another_method_is_405_and_the_reply_names_the_right_one(node, client, row, method):
+async def test_another_method_is_405_and_the_reply_names_the_right_one(node, client, row):
     known = {other.method for other in ENDPOINTS if other.path == row.path}
-    if method in known:
-        return
-    reply = await client.request(method, at(row))
-    assert (reply.status_code, reply.json()["code"]) == (405, "method_not_allowed")
-    assert known <= set(reply.headers["allow"].split(", "))
+    for method in sorted({"GET", "POST", "PUT", "DELETE", "PATCH", "TRACE", "BREW"} - known):
+        reply = await client.request(method, at(row))
+        assert (reply.status_code, reply.json()["code"]) == (405, "method_not_allowed"), method
+        assert known <= set(reply.headers["allow"].split(", ")), method
     assert (node.calls, node.raft.trigger.calls) == ([], [])
 
 

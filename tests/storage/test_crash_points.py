@@ -126,7 +126,6 @@ class Doubted(Starts):
         super().note(loss, files, found)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", ["snapshots: install", "log: reset", "node: first start"])
 def test_a_start_that_is_saved_would_have_shown_the_same(name):
     doubted = Doubted()
@@ -137,7 +136,6 @@ def test_a_start_that_is_saved_would_have_shown_the_same(name):
 # --- a third-party store --------------------------------------------------------------------------
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("script", LOG_SCRIPTS[::4], ids=lambda script: script.name)
 def test_a_custom_store_is_inspected_in_the_same_way(script):
     assert explore(log_subject(OneFileLog), script, QUICK).total > 30
