@@ -1,0 +1,108 @@
+"""The commands and queries of `Shared`, in memory: raft_engine/recipes/shared_state.py."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine import Shared
+from raft_engine.recipes import LockInfo
+from raft_engine.recipes.shared_state import CLAIMS
+from raft_engine.testing.replicated import in_memory
+
+TTL_MS = 10_000
+
+
+@pytest.fixture
+def shared():
+    return in_memory(Shared)
+
+
+def line_up(shared, *owners):
+    """Give the lock `job` to the first owner, and let the others wait for it."""
+    for owner in owners:
+        shared._lock_wait("job", owner, TTL_MS, 0)
+
+
+def test_a_counter_begins_at_zero(shared):
+    assert 0 == shared.counter("hits").value()
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_a_counter_stops_at_63_bits(shared, sign):
+    hits, limit = shared.counter("hits"), sign * (2**63 - 1)
+    hits.add(limit)
+    with pytest.raises(OverflowError):
+        hits.add(sign)
+    assert limit == hits.value()
+
+
+def test_discard_tells_whether_the_item_was_in_the_set(shared):
+    seen = shared.set("seen")
+    seen.add(1)
+    assert [True, False] == [seen.discard(1), seen.discard(1)]
+
+
+@pytest.mark.parametrize("kind", ["counter", "dict", "set"])
+def test_deleting_another_value_of_the_same_name_keeps_the_claims_of_a_queue(shared, kind):
+    jobs = shared.queue("jobs")
+    jobs.put("a")
+    claim = jobs.claim()
+    assert (False, True) == (getattr(shared, kind)("jobs").delete(), jobs.ack(claim.token))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("rows", ["a", 1, 7, TTL_MS]), (5, ["a", 1, 7, TTL_MS]), (f"{CLAIMS}jobs", 7), (f"{CLAIMS}jobs", ["a", 1, "b", "c"])],
+)
+def test_the_data_of_an_application_is_not_taken_for_a_lease(name, value):
+    shared = Shared()
+    shared.dicts[name] = {"key": value}
+    assert [] == [*shared.raft_leases()]
+
+
+def test_commands_need_no_thread():
+    assert not Shared().may_take_long()
+
+
+def test_a_lock_without_a_queue_is_taken_over_only_if_it_was_not_renewed(shared):
+    first = shared.lock_take("job", "holder.1", TTL_MS, 0)
+    renewed = shared.lock_take("job", "holder.1", TTL_MS, 0)
+    owners = [shared.lock_take("job", "other.1", TTL_MS, expired).owner for expired in (0, first.changed, renewed.changed)]
+    assert ["holder.1", "holder.1", "other.1"] == owners
+
+
+def test_the_waiters_of_other_processes_move_up_when_a_holder_is_replaced(shared):
+    line_up(shared, "dead.1", "dead.2", "a.1", "b.1", "c.1")
+    shared._lock_wait("job", "c.1", TTL_MS, shared.locks["job"].changed)
+    found = shared.lock("job").inspect()
+    assert ("a.1", ("b.1", "c.1")) == (found.holder, found.waiting)
+
+
+def test_a_waiter_that_leaves_is_told_that_it_did_not_hold_the_lock(shared):
+    line_up(shared, "holder.1", "waiter.1")
+    assert shared.lock_release("job", "waiter.1") is False
+
+
+@pytest.mark.parametrize(("owner", "holder"), [("a.2", "a.1"), ("b.1", "")])
+def test_a_waiter_learns_only_of_a_holder_in_its_own_process(shared, owner, holder):
+    line_up(shared, "a.1", owner)
+    assert holder == shared._lock_turn("job", owner).holder
+
+
+def test_a_late_renewal_of_a_place_leaves_a_free_lock_free(shared):
+    shared._lock_stay("job", "gone.1", TTL_MS)
+    assert LockInfo(None, 0, ()) == shared.lock("job").inspect()
+
+
+def test_a_caller_that_does_not_wait_gets_no_lease(shared):
+    line_up(shared, "holder.1")
+    before = [*shared.raft_leases()]
+    shared._lock_stay("job", "gone.1", TTL_MS)
+    assert before == [*shared.raft_leases()]
+
+
+def test_a_note_keeps_a_waiter_whose_age_it_does_not_record(shared):
+    line_up(shared, "holder.1")
+    shared._lock_wait("job", "waiter.1", 1, 0)
+    shared.raft_time_noted()
+    assert ("waiter.1",) == shared.lock("job").inspect().waiting
