@@ -76,7 +76,7 @@ PARTS = {
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state leases"),
-        _files("tests/recipes/test_", "locks queues leases recipes"),
+        _files("tests/recipes/test_", "locks queues queue_calls leases time_notes shared_state recipes classes"),
     ),
 }
 
