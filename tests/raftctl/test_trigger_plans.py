@@ -1,0 +1,497 @@
+"""The plan of each trigger for a given poll: its steps, its rules, its request, and what counts as its effect."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest import mock
+
+import msgspec
+import pytest
+
+from raft_engine.common.limits import LAG_MAX
+from raft_engine.common.run_record import RunSummary
+from raftctl.actions import triggers
+from raftctl.actions.action import WAIT_S, Action
+from raftctl.advice import Command
+from raftctl.checks.findings import Finding
+from raftctl.checks.trigger_rules import best_successor
+from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
+from raftctl.config.settings import Flags
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from tests.messages import mentions
+from tests.raftctl.fake_cluster import FakeCluster, log_id, url
+
+SILENT = NodeError("unreachable", "connection refused")
+STOPPED = {"state": "shutdown"}
+RECOVERING = {"recovering": {"until": log_id(90)}}
+
+
+def poll(
+    nodes: dict[int, dict | NodeError | None] | None = None,
+    *,
+    targets: dict[int, dict] | None = None,
+    leader: int | None = 1,
+) -> Observation:
+    """Return a poll of `FakeCluster`, whose snapshots end at entry 50.
+
+    Args:
+        nodes: Changes to the status of a node, or why it has no status. None gives no reason.
+        targets: Changes to what the leader reports of a node.
+    """
+    cluster = FakeCluster()
+    cluster.lead(leader)
+    for node, changes in (targets or {}).items():
+        cluster.target(node).update(changes)
+    reports = []
+    for node, given in ({1: {}, 2: {}, 3: {}} | (nodes or {})).items():
+        if isinstance(given, dict):
+            reply = cluster.nodes.get(node, cluster.nodes[3]) | {"node_id": node} | given
+            status = msgspec.convert(reply, NodeStatus, str_keys=True)
+            reports.append(NodeReport(node_id=node, management=url(node), status=status))
+        else:
+            reports.append(NodeReport(node_id=node, management=url(node), error=given))
+    return Observation(nodes=tuple(reports))
+
+
+def session(**flags: bool) -> SimpleNamespace:
+    """Return a session that has time to spare, and whose client only notes its calls."""
+    client = mock.Mock()
+    deadline = SimpleNamespace(server_wait_s=lambda most_s: most_s)
+    return SimpleNamespace(flags=Flags(**flags), deadline=deadline, client=client, engine=client)
+
+
+def steps(action: Action) -> str:
+    return "\n".join(map(str, action.steps))
+
+
+def rule(action: Action, name: str) -> Finding:
+    (found,) = [finding for finding in action.findings if finding.rule == name]
+    return found
+
+
+def objections(action: Action) -> dict[str, str]:
+    """Return the verdict of each rule that does not hold."""
+    return {finding.rule: finding.verdict for finding in action.findings if finding.verdict != "ok"}
+
+
+# -- elect -----------------------------------------------------------------------------------------
+
+
+def elect(observed: Observation, *, pre_vote: bool = True, **flags: bool) -> Action:
+    return triggers.elect(session(**flags), observed, 2, pre_vote=pre_vote)
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_an_election_says_if_it_skips_the_pre_vote(pre_vote):
+    action = elect(poll(), pre_vote=pre_vote)
+    assert ("without" in action.what) == ("without" in steps(action)) == (not pre_vote)
+
+
+@pytest.mark.parametrize(("pre_vote", "fate"), [(True, "stays"), (False, "deposed")])
+def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
+    assert mentions(steps(elect(poll(), pre_vote=pre_vote)), "node 2 campaigns", "node 1", fate)
+
+
+def test_an_election_without_a_leader_is_sent_without_a_condition():
+    mine = session()
+    triggers.elect(mine, poll(leader=None), 2, pre_vote=True).send()
+    assert mine.engine.elect.call_args.kwargs["expect"] is None
+
+
+@pytest.mark.parametrize(("dry_run", "expected"), [(True, {"can-win": "fail"}), (False, {})])
+def test_yes_leaves_a_certain_refusal_to_the_node_except_in_a_dry_run(dry_run, expected):
+    assert objections(elect(poll(), yes=True, dry_run=dry_run)) == expected
+
+
+@pytest.mark.parametrize(
+    ("nodes", "can_win"),
+    [
+        ({2: {"leader": None}}, False),
+        ({2: {"leader": None}, 3: {"leader": None}}, True),
+        ({2: {"leader": None}, 3: {"leader": None}, 4: {"leader": 1}}, True),
+    ],
+)
+def test_a_pre_vote_cannot_win_while_a_quorum_of_voters_follows_the_leader(nodes, can_win):
+    assert objections(elect(poll(nodes))) == ({} if can_win else {"can-win": "fail"})
+
+
+def test_an_election_without_a_pre_vote_can_win_against_a_leader():
+    assert objections(elect(poll(), pre_vote=False)) == {}
+
+
+def test_a_failed_engine_cannot_campaign():
+    assert objections(elect(poll({2: {"fatal": "disk full"}}))) == {"target-runs": "fail"}
+
+
+@pytest.mark.parametrize(("changes", "verdict", "words"), [({}, "ok", "not recovering"), (RECOVERING, "fail", "entry 90")])
+def test_a_recovering_node_cannot_campaign(changes, verdict, words):
+    found = rule(elect(poll({2: changes}, leader=None)), "target-whole")
+    assert (found.verdict, words in found.measured) == (verdict, True)
+
+
+# -- heartbeat -------------------------------------------------------------------------------------
+
+
+def test_a_heartbeat_goes_from_the_leader_to_the_others():
+    action = triggers.heartbeat(session(), poll(leader=2))
+    assert action.node == 2
+    assert mentions(steps(action), "node 2", "1 and 3")
+
+
+@pytest.mark.parametrize(("age_ms", "is_seen"), [(WAIT_S * 1000 - 1, True), (WAIT_S * 1000 + 1, False)])
+def test_an_acknowledgement_older_than_the_wait_proves_no_heartbeat(age_ms, is_seen):
+    after = poll(targets={2: {"last_ack_ms_ago": age_ms}, 3: {"last_ack_ms_ago": None}})
+    assert bool(triggers.heartbeat(session(), poll()).seen(after)) is is_seen
+
+
+@pytest.mark.parametrize(("silent", "expected"), [([3], {}), ([2, 3], {"quorum": "warn"})])
+def test_a_bare_quorum_causes_no_warning(silent, expected):
+    assert objections(triggers.heartbeat(session(), poll(dict.fromkeys(silent, SILENT)))) == expected
+
+
+# -- purge -----------------------------------------------------------------------------------------
+
+
+def purge(upto: int, *, strict: bool = False, snapshots: bool = False, everywhere: bool = False, **status) -> Action:
+    """Plan a purge on the leader."""
+    observed = poll({1: status})
+    return triggers.purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots, everywhere=everywhere)
+
+
+@pytest.mark.parametrize(
+    ("upto", "status", "is_taken"),
+    [
+        (50, {}, False),
+        (51, {}, True),
+        (51, STOPPED, False),
+        (60, {"purged": log_id(60)}, False),
+        (999, {"snapshot": log_id(100)}, False),
+    ],
+)
+def test_a_snapshot_is_taken_first_only_if_it_lets_more_be_purged(upto, status, is_taken):
+    action = purge(upto, snapshots=True, **status)
+    assert (action.first is not None) == ("takes a snapshot" in steps(action)) == is_taken
+
+
+@pytest.mark.parametrize(
+    ("upto", "purged", "words"),
+    [
+        (11, 10, ["delete entry 11 ", "1 to 50"]),
+        (12, 10, ["delete entries 11 to 12 ", "1 to 50"]),
+        (50, 10, ["delete entries 11 to 50 ", "1 to 50"]),
+        (70, 10, ["delete entries 11 to 50 ", "asked for 70"]),
+        (70, 50, ["no entry", "asked for 70"]),
+        (10, 10, ["already", "10"]),
+    ],
+)
+def test_a_purge_names_the_entries_that_it_deletes(upto, purged, words):
+    assert mentions(steps(purge(upto, purged=log_id(purged))), *words)
+
+
+@pytest.mark.parametrize(
+    ("upto", "strict", "last"), [(40, False, 40), (70, False, 50), (70, True, 70), (triggers.UPTO_SNAPSHOT, False, 50)]
+)
+def test_the_question_of_a_purge_names_its_last_entry(upto, strict, last):
+    assert purge(upto, strict=strict).what.endswith(f"entry {last}")
+
+
+def test_a_snapshot_of_one_entry_lets_that_entry_be_purged():
+    assert purge(triggers.UPTO_SNAPSHOT, snapshot=log_id(1)).requested.upto == 1
+
+
+@pytest.mark.parametrize(("snapshots", "sent"), [(False, 999), (True, 100)])
+def test_only_a_purge_after_a_new_snapshot_is_sent_with_the_planned_limit(snapshots, sent):
+    mine = session()
+    triggers.purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send()
+    assert mine.engine.purge_log.call_args.args == (1, sent)
+
+
+@pytest.mark.parametrize(("matching", "is_named"), [(39, True), (40, False)])
+def test_a_purge_names_a_follower_that_still_needs_the_entries(matching, is_named):
+    observed = poll(targets={3: {"matching": log_id(matching)}})
+    assert ("node 3" in steps(triggers.purge_log(session(), observed, 1, 40, strict=False))) is is_named
+
+
+@pytest.mark.parametrize(("upto", "tier"), [(10, Tier.MILD), (11, Tier.MODERATE)])
+def test_a_purge_that_is_already_done_needs_no_confirmation(upto, tier):
+    assert purge(upto, purged=log_id(10)).tier is tier
+
+
+@pytest.mark.parametrize(("upto", "failed"), [(9, set()), (10, set()), (11, {"snapshot-covers", "target-runs"})])
+def test_a_purge_that_is_already_done_needs_neither_a_snapshot_nor_an_engine(upto, failed):
+    assert objections(purge(upto, purged=log_id(10), snapshot=None, **STOPPED)).keys() == failed
+
+
+def test_a_snapshot_of_one_entry_counts_as_a_snapshot():
+    assert objections(purge(40, snapshot=log_id(1))) == {}
+
+
+@pytest.mark.parametrize(("snapshot", "words"), [(log_id(50), "ends at 50"), (None, "no snapshot")])
+def test_a_refused_purge_says_where_the_snapshot_ends(snapshot, words):
+    assert words in rule(purge(70, strict=True, snapshot=snapshot), "snapshot-covers").measured
+
+
+@pytest.mark.parametrize(
+    ("given", "advised"),
+    [
+        ({}, Command("snapshot", node=1)),
+        ({"everywhere": True}, Command("snapshot", all=True)),
+        (STOPPED, Command("doctor")),
+        ({"fatal": "disk full"}, Command("doctor")),
+    ],
+)
+def test_a_strict_purge_of_all_applied_entries_advises_how_to_get_a_snapshot(given, advised):
+    assert rule(purge(100, strict=True, **given), "snapshot-covers").hint.commands == [advised]
+
+
+@pytest.mark.parametrize(
+    ("status", "helps"), [({"purged": log_id(49)}, True), ({"purged": log_id(50)}, False), (STOPPED, False)]
+)
+def test_a_purge_without_strict_is_offered_only_if_it_would_delete_entries(status, helps):
+    assert ("without --strict" in rule(purge(70, strict=True, **status), "snapshot-covers").hint) is helps
+
+
+@pytest.mark.parametrize(("upto", "is_cut"), [(50, False), (70, True)])
+def test_an_observed_purge_says_if_it_was_cut(upto, is_cut):
+    seen = purge(upto).seen(poll({1: {"purged": log_id(50)}}))
+    assert ("up to 50" in seen, "asked" in seen) == (True, is_cut)
+
+
+# -- transfer --------------------------------------------------------------------------------------
+
+
+def transfer(observed: Observation, to: int | None = 2) -> Action:
+    return triggers.transfer_leader(session(dry_run=True), observed, to)
+
+
+def test_a_transfer_names_the_leader_that_hands_over():
+    action = transfer(poll(leader=3))
+    assert (action.node, "node 3 leads" in steps(action)) == (3, True)
+
+
+@pytest.mark.parametrize("is_drained", [True, False])
+def test_a_transfer_says_if_its_target_is_drained(is_drained):
+    observed = poll({2: {"runtime_config": {"enable_elect": not is_drained}}})
+    assert ("drained" in steps(transfer(observed))) is is_drained
+
+
+def test_a_transfer_to_the_leader_is_reported_as_observed():
+    assert transfer(poll(), 1).send().observed
+
+
+def test_a_transfer_without_a_leader_considers_every_voter():
+    assert transfer(poll(leader=None), None).requested.to == 1
+
+
+def test_a_lag_of_one_entry_decides_between_successors():
+    assert transfer(poll(targets={2: {"lag": 1}}), None).requested.to == 3
+
+
+def test_a_voter_that_only_the_leader_reaches_is_preferred_to_a_drained_one():
+    observed = poll({2: {"runtime_config": {"enable_elect": False}}, 3: SILENT})
+    assert best_successor(observed, [2, 3]) == 3
+
+
+@pytest.mark.parametrize(("lag", "expected"), [(LAG_MAX, {}), (LAG_MAX + 1, {"target-caught-up": "fail"})])
+def test_the_target_of_a_transfer_may_lag_up_to_the_limit(lag, expected):
+    assert objections(transfer(poll(targets={2: {"lag": lag}}))) == expected
+
+
+def test_a_transfer_to_the_leader_does_not_judge_its_fitness():
+    assert objections(transfer(poll({1: {"alarms": [{"code": "state_damaged"}]}}), 1)) == {}
+
+
+def test_a_voter_is_not_advised_to_be_promoted():
+    assert not rule(transfer(poll()), "target-voter").hint
+
+
+@pytest.mark.parametrize(
+    ("given", "flow", "may_override"),
+    [(SILENT, "replicate", True), (SILENT, "unreachable", False), (STOPPED, "replicate", False)],
+)
+def test_only_a_target_that_the_leader_alone_reaches_can_be_overridden(given, flow, may_override):
+    observed = poll({2: given}, targets={2: {"state": flow}})
+    assert rule(transfer(observed), "target-reachable").overridable is may_override
+
+
+@pytest.mark.parametrize(
+    ("given", "flow", "words"),
+    [
+        ({}, "replicate", "answers"),
+        ({}, "unreachable", "at 127.0.0.1:9202"),
+        ({}, "reverted", "fenced"),
+        (RECOVERING, "replicate", "recovering"),
+    ],
+)
+def test_a_transfer_says_whether_its_target_takes_part(given, flow, words):
+    observed = poll({2: given}, targets={2: {"state": flow}})
+    assert words in rule(transfer(observed), "target-reachable").measured
+
+
+def test_a_target_that_was_not_polled_counts_as_unreachable():
+    assert objections(transfer(Observation(nodes=poll().nodes[:2]), 3)) == {"target-reachable": "fail"}
+
+
+def test_a_target_without_a_known_address_is_still_reported_as_cut_off():
+    observed = poll({1: {"membership": {"configs": [[1, 2, 3]]}}}, targets={2: {"state": "unreachable"}})
+    assert "cannot reach" in rule(transfer(observed), "target-reachable").measured
+
+
+@pytest.mark.parametrize(("nodes", "runs"), [({4: {}}, True), ({}, False)])
+def test_the_error_for_a_non_member_says_if_such_a_node_runs(nodes, runs):
+    with pytest.raises(CtlError) as caught:
+        transfer(poll(nodes), 4)
+    assert (caught.value.code, "running" in caught.value.message) == ("node_not_found", runs)
+
+
+# -- allow-next-revert -----------------------------------------------------------------------------
+
+
+def revert(observed: Observation, *, allow: bool = True, ttl_s: float = 30.0) -> Action:
+    return triggers.allow_next_revert(session(dry_run=True), observed, 3, allow=allow, ttl_s=ttl_s)
+
+
+@pytest.mark.parametrize(
+    ("allow", "verb", "step", "tier"), [(True, "allow", "accepts", Tier.SEVERE), (False, "revoke", "fences", Tier.MILD)]
+)
+def test_granting_and_revoking_have_their_own_plans(allow, verb, step, tier):
+    action = revert(poll(), allow=allow)
+    assert (action.what.split()[0], step in steps(action), action.tier) == (verb, True, tier)
+
+
+@pytest.mark.parametrize(("ttl_s", "words"), [(30.0, "for 30"), (0.0, "until")])
+def test_a_permission_says_how_long_it_lasts(ttl_s, words):
+    assert words in steps(revert(poll(), ttl_s=ttl_s))
+
+
+def test_a_permission_is_requested_of_the_leader_in_milliseconds():
+    action = revert(poll(leader=2))
+    assert (action.node, action.requested.ttl_ms) == (2, 30_000)
+
+
+@pytest.mark.parametrize(("allow", "sent_s"), [(True, 30), (False, 0)])
+def test_only_a_grant_is_sent_with_its_lifetime(allow, sent_s):
+    mine = session()
+    triggers.allow_next_revert(mine, poll(), 3, allow=allow, ttl_s=30.0).send()
+    assert mine.engine.allow_next_revert.call_args.kwargs["ttl_s"] == sent_s
+
+
+@pytest.mark.parametrize("allow", [True, False])
+def test_an_observed_permission_is_told_from_a_revocation(allow):
+    seen = revert(poll(), allow=allow).seen(poll(targets={3: {"revert_armed": allow}}))
+    assert ("may not" in seen) is not allow
+
+
+def test_the_leader_cannot_be_allowed_to_revert():
+    assert objections(revert(poll(leader=3))) == {"target-not-leader": "fail"}
+
+
+def test_a_revocation_causes_no_warning():
+    assert objections(revert(poll({2: RECOVERING}), allow=False)) == {}
+
+
+# -- start of an engine ----------------------------------------------------------------------------
+
+
+def start(observed: Observation, run: RunSummary | None = None) -> Action:
+    return triggers.start_engine(session(), observed, 3, run)
+
+
+def run_on(node: int) -> RunSummary:
+    return RunSummary(id="r", running=True, operator="ann", step=1, steps=2, nodes=[node], text="a rejoin", command="")
+
+
+@pytest.mark.parametrize(("status", "tier", "words"), [(STOPPED, Tier.MODERATE, "starts"), ({}, Tier.MILD, "already")])
+def test_only_the_start_of_a_stopped_engine_needs_confirmation(status, tier, words):
+    action = start(poll({3: status}))
+    assert (action.tier, words in steps(action)) == (tier, True)
+
+
+def test_an_engine_that_a_run_has_stopped_starts_only_with_an_override():
+    found = rule(start(poll({3: STOPPED}), run_on(3)), "no-lock")
+    assert (found.verdict, found.measured, found.overridable) == ("fail", "a rejoin", True)
+
+
+@pytest.mark.parametrize(("status", "run"), [(STOPPED, None), (STOPPED, run_on(2)), ({}, run_on(3))])
+def test_a_run_that_has_not_stopped_the_engine_does_not_refuse_its_start(status, run):
+    assert objections(start(poll({3: status}), run)) == {}
+
+
+# -- all triggers ----------------------------------------------------------------------------------
+
+PLANS = {
+    "elect": elect,
+    "heartbeat": lambda observed: triggers.heartbeat(session(dry_run=True), observed),
+    "snapshot": lambda observed: triggers.snapshot(session(), observed, 3),
+    "purge": lambda observed: triggers.purge_log(session(), observed, 3, 40, strict=False),
+    "transfer": transfer,
+    "revert": revert,
+    "start": start,
+}
+
+
+@pytest.mark.parametrize("name", ["heartbeat", "transfer", "revert"])
+def test_a_dry_run_without_a_leader_shows_the_failed_rule(name):
+    action = PLANS[name](poll(leader=None))
+    assert (action.node, objections(action)["one-leader"]) == (None, "fail")
+
+
+@pytest.mark.parametrize("name", PLANS)
+def test_no_effect_is_seen_while_no_node_answers(name):
+    action, after = PLANS[name](poll()), poll(dict.fromkeys((1, 2, 3), SILENT))
+    assert (action.seen(after), action.works(after)) == (None, False)
+
+
+@pytest.mark.parametrize(
+    ("name", "short", "reached"),
+    [
+        ("snapshot", {"snapshot": log_id(99)}, {"snapshot": log_id(100)}),
+        ("purge", {"purged": log_id(39)}, {"purged": log_id(40)}),
+        ("start", STOPPED, {}),
+    ],
+)
+def test_an_effect_is_seen_once_the_node_has_reached_the_goal(name, short, reached):
+    action = PLANS[name](poll())
+    assert [bool(action.seen(poll({3: status}))) for status in (short, reached)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("given", "words"),
+    [
+        (STOPPED, "node 3 has a stopped engine"),
+        (SILENT, "does not answer (connection refused)"),
+        (None, "does not answer (no answer)"),
+        (NodeError(NO_TIME, "too late"), "not polled (too late)"),
+        (NodeError("other_cluster", "is of cluster shop"), "node 3 is of cluster shop"),
+    ],
+)
+def test_a_member_that_is_left_out_has_its_reason(given, words):
+    (left,) = triggers.left_out(poll({3: given}), Command("snapshot"))
+    assert words in left.why
+
+
+@pytest.mark.parametrize("stranger", [None, 9])
+def test_only_members_are_left_out(stranger):
+    observed = Observation(nodes=(NodeReport(node_id=stranger, management=url(9), error=SILENT), *poll({3: SILENT}).nodes))
+    assert [left.node for left in triggers.left_out(observed, Command("snapshot"))] == [3]
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (None, "unreachable"),
+        (NodeError(NO_TIME, "too late"), "unreachable"),
+        (NodeError("other_cluster", ""), "other_cluster"),
+    ],
+)
+def test_a_node_of_another_cluster_is_not_called_unreachable(error, code):
+    with pytest.raises(CtlError) as caught:
+        triggers.reachable_status(poll({3: error}), 3)
+    assert caught.value.code == code
+
+
+def test_the_error_for_an_unknown_node_lists_the_known_nodes():
+    with pytest.raises(CtlError, match="1, 2 and 3"):
+        triggers.reachable_status(poll(), 9)
