@@ -179,7 +179,7 @@ def purge_log(
     upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
     entries = f"entry {goal}" if goal == purged + 1 else f"entries {purged + 1} to {goal}"
-    asked = f" (you asked for {upto}, but the snapshot ends at {end})" if goal < upto else ""
+    asked = f" (you asked for {upto}, but the snapshot ends at {end})" if goal < upto and not is_end_unknown else ""
     steps = [
         *(first.steps if first else ()),
         f"node {node}: delete {entries}{asked or f' (its snapshot covers 1 to {end})'}"
@@ -306,7 +306,7 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         name="start_raft",
         what=f"start the engine of node {node} of cluster {observed.cluster}",
         node=node,
-        requested=requests.Heartbeat(),
+        requested=requests.Request(),
         tier=Tier.MODERATE if status.stopped else Tier.MILD,
         cluster=observed.cluster,
         send=lambda: session.engine.start_raft(node),

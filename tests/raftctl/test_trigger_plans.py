@@ -197,6 +197,10 @@ def test_the_question_of_a_purge_names_its_last_entry(upto, strict, last):
     assert purge(upto, strict=strict).what.endswith(f"entry {last}")
 
 
+def test_a_purge_up_to_a_missing_snapshot_names_no_entry_as_asked_for():
+    assert "asked" not in " ".join(purge(triggers.UPTO_SNAPSHOT, snapshot=None).steps)
+
+
 def test_a_snapshot_of_one_entry_lets_that_entry_be_purged():
     assert purge(triggers.UPTO_SNAPSHOT, snapshot=log_id(1)).requested.upto == 1
 
