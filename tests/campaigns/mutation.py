@@ -63,7 +63,7 @@ PARTS = {
     ),
     "rules": Part(
         _files("raftctl/checks/", "member_rules rejoin_rules restore_rules backup_rules"),
-        _files("tests/raftctl/test_", "member rejoin backup backup_restore"),
+        _files("tests/raftctl/test_", "member_rules rejoin_rules restore_rules backup_rules backup"),
         is_pure=True,
     ),
     "runner": Part(

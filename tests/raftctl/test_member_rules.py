@@ -1,0 +1,320 @@
+"""The rules that runbooks check before they take a member down. The member is node 3."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine.common.limits import BULK_RESERVE_BYTES, LAG_MAX
+from raftctl.advice import Command
+from raftctl.checks.findings import LockHolder
+from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
+from raftctl.checks.member_rules import (
+    config_settled,
+    enough_space,
+    no_lock,
+    no_other_recovering,
+    one_leader,
+    others_healthy,
+    quorum_without_target,
+    snapshot_or_log,
+    tolerance_left,
+    voters_up_without,
+)
+from tests.messages import mentions
+from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.polls import (
+    BLANK,
+    DAMAGED,
+    MIB,
+    NOBODY,
+    OLDER_COPY,
+    RECOVERING,
+    REVERTED,
+    STOPPED,
+    UNREACHABLE,
+    cases,
+    commands,
+    poll,
+)
+
+LEADERLESS = {"leader": None}
+OUTDATED = {"membership": {"configs": [[1, 2]]}}
+ARMED = {"revert_armed": True}
+
+
+@cases(
+    "observed, verdict",
+    {
+        "all agree": (poll(), "ok"),
+        "no leader": (poll(leader=None), "fail"),
+        "the leader is silent": (poll(silent=[1]), "fail"),
+        "a voter knows no leader": (poll(own={2: LEADERLESS}), "fail"),
+        "a voter is in an earlier term": (poll(own={2: {"term": 1}}), "fail"),
+        "a stopped voter": (poll(own={2: LEADERLESS | STOPPED}), "ok"),
+        "an excluded voter": (poll(own={2: LEADERLESS | OLDER_COPY}), "ok"),
+        "a learner": (poll(learners=1, own={4: LEADERLESS}), "ok"),
+    },
+)
+def test_the_running_voters_must_agree_on_the_leader(observed, verdict):
+    assert one_leader(observed).verdict == verdict
+
+
+@cases(
+    "observed, words",
+    {
+        "one voter": (poll(1), ["1 voter ", "node 1"]),
+        "three voters": (poll(own={2: LEADERLESS}), ["3 voters", "no node", "node 1"]),
+    },
+)
+def test_what_the_voters_report_of_the_leader_is_shown(observed, words):
+    assert mentions(one_leader(observed).measured, *words)
+
+
+@pytest.mark.parametrize(("silent", "advised"), [([1], ["doctor"]), ([1, 2], [])])
+def test_an_election_is_expected_only_with_a_quorum(silent, advised):
+    assert commands(one_leader(poll(silent=silent))) == advised
+
+
+@cases(
+    "observed, verdict, words",
+    {
+        "settled": (poll(), "ok", "; committed, known by all"),
+        "joint": (poll(membership={"configs": [[1, 2], [1, 2, 3]]}), "fail", "changing"),
+        "not committed": (poll(membership={"committed": False}), "fail", "not committed"),
+        "a member is behind": (poll(own={2: OUTDATED}), "fail", "not yet known"),
+        "no other member runs": (poll(silent=[1, 2]), "fail", "no running member"),
+        "the target is behind": (poll(own={3: OUTDATED}), "ok", "known by all"),
+        "a stopped member is behind": (poll(own={2: OUTDATED | STOPPED}), "ok", "known by all"),
+        "a member is cut off": (poll(own={2: OUTDATED}, replication={2: UNREACHABLE}), "ok", "known by all"),
+    },
+)
+def test_the_membership_must_be_settled(observed, verdict, words):
+    found = config_settled(observed, 3)
+    assert found.verdict == verdict
+    assert words in found.measured
+
+
+def heard(millis, *, timeout_ms=None):
+    return poll(own={1: {"election_timeout_max_ms": timeout_ms}}, replication={2: {"last_ack_ms_ago": millis}})
+
+
+@cases(
+    "observed, verdict",
+    {
+        "healthy": (poll(), "ok"),
+        "only the target is silent": (poll(silent=[3]), "ok"),
+        "no other voter": (NOBODY, "fail"),
+        "lag at the limit": (poll(replication={2: {"lag": LAG_MAX}}), "ok"),
+        "lag over the limit": (poll(replication={2: {"lag": LAG_MAX + 1}}), "fail"),
+        "contact at the limit": (heard(CONTACT_MS_MIN), "ok"),
+        "contact over the limit": (heard(CONTACT_MS_MIN + 1), "fail"),
+        "contact within a long election timeout": (heard(5000, timeout_ms=5000), "ok"),
+        "quorum contact at the limit": (poll(own={1: {"last_quorum_acked_ms_ago": CONTACT_MS_MIN}}), "ok"),
+        "quorum contact over the limit": (poll(own={1: {"last_quorum_acked_ms_ago": CONTACT_MS_MIN + 1}}), "fail"),
+        "quorum contact is not reported": (poll(own={1: {"last_quorum_acked_ms_ago": None}}), "ok"),
+        "an ill voter before a healthy one": (poll(4, silent=[2]), "fail"),
+    },
+)
+def test_the_other_voters_must_be_healthy(observed, verdict):
+    assert others_healthy(observed, 3).verdict == verdict
+
+
+@cases(
+    "observed, words",
+    {
+        "damaged": (poll(own={2: DAMAGED}), "damaged"),
+        "silent": (poll(silent=[2]), "does not answer"),
+        "stopped": (poll(own={2: STOPPED}), "down"),
+        "without a leader": (poll(leader=None), "unknown"),
+        "never heard": (heard(None), "no contact"),
+        "heard long ago": (heard(7000), "7.0 s"),
+        "receives a snapshot": (poll(replication={2: {"state": "snapshot"}}), "snapshot"),
+    },
+)
+def test_an_ill_voter_is_refused_with_the_reason(observed, words):
+    found = others_healthy(observed, 3)
+    assert (found.verdict, found.overridable) == ("fail", True)
+    assert mentions(found.measured, "node 2", words)
+
+
+@pytest.mark.parametrize(("silent", "is_offered"), [([], False), ([2], True)])
+def test_an_override_is_offered_only_if_a_voter_is_ill(silent, is_offered):
+    assert ("--override" in others_healthy(poll(silent=silent), 3).hint) == is_offered
+
+
+@cases(
+    "observed, verdict",
+    {
+        "all are well": (poll(), "ok"),
+        "no leader": (poll(leader=None), "ok"),
+        "another recovers": (poll(own={2: RECOVERING}), "fail"),
+        "a member after the target recovers": (poll(4, own={4: RECOVERING}), "fail"),
+        "another is blank": (poll(own={2: BLANK}), "fail"),
+        "another has lost entries": (poll(replication={2: REVERTED}), "fail"),
+        "another may lose entries": (poll(replication={2: ARMED}), "fail"),
+        "only the target": (poll(own={3: RECOVERING}, replication={3: REVERTED | ARMED}), "ok"),
+        "a blank node is no member": (poll(4, membership={"configs": [[1, 2, 3]]}, own={4: BLANK}), "ok"),
+    },
+)
+def test_no_other_member_may_lack_data(observed, verdict):
+    assert no_other_recovering(observed, 3).verdict == verdict
+
+
+@pytest.mark.parametrize(("other", "verdict"), [(BLANK, "ok"), (RECOVERING, "fail")])
+def test_other_blank_members_may_be_allowed_to_wait(other, verdict):
+    observed = poll(5, own={2: other}, replication={2: REVERTED})
+    assert no_other_recovering(observed, 3, may_be_blank=True).verdict == verdict
+
+
+def test_the_member_that_lacks_data_is_named():
+    assert "node 2" in no_other_recovering(poll(own={2: RECOVERING}), 3).measured
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "purged", "verdict", "words"),
+    [
+        (0, 0, "ok", "no snapshot, log from 1 to 100"),
+        (0, 1, "fail", "no snapshot, log from 2 to 100"),
+        (50, 50, "ok", "up to 50, log from 51"),
+        (50, 51, "fail", "up to 50, log from 52"),
+        (100, 100, "ok", "no log after 100"),
+    ],
+)
+def test_the_snapshot_and_the_log_of_the_leader_must_leave_no_gap(snapshot, purged, verdict, words):
+    found = snapshot_or_log(poll(own={1: {"snapshot": log_id(snapshot), "purged": log_id(purged)}}), 3)
+    assert found.verdict == verdict
+    assert words in found.measured
+
+
+@cases(
+    "observed, verdict, advised",
+    {
+        "no leader": (poll(leader=None), "fail", []),
+        "the leader is damaged": (poll(own={1: DAMAGED}), "fail", ["transfer-leader"]),
+        "only the target is intact": (poll(own={1: DAMAGED, 2: DAMAGED}), "fail", ["doctor"]),
+        "the intact voter is silent": (poll(own={1: DAMAGED}, silent=[2]), "fail", ["doctor"]),
+        "the damaged leader is the target": (poll(leader=3, own={3: DAMAGED}), "ok", []),
+        "the intact leader is the target": (poll(leader=3, own={1: DAMAGED, 2: DAMAGED}), "ok", []),
+    },
+)
+def test_the_data_must_come_from_an_intact_leader(observed, verdict, advised):
+    found = snapshot_or_log(observed, 3)
+    assert (found.verdict, commands(found)) == (verdict, advised)
+
+
+FILE = 900 * MIB
+ROWS = 200 * MIB + 10 * 1000
+STORE = {"keys": 1000, "bytes": 200 * MIB, "file_bytes": FILE}
+UNMEASURED = STORE | {"file_bytes": 0}
+CHECKPOINT = {"snapshot_is_point": True}
+
+
+def with_store(leader, target):
+    """Return a poll with changes to the leader and to node 3, which has the leader's version unless it is changed."""
+    both = {"kv": STORE, "version": leader.get("version", "0.4.0")}
+    return poll(own={1: both | leader, 3: both | target})
+
+
+@cases(
+    "leader, target, data_bytes",
+    {
+        "no store": ({"kv": None}, {}, 0),
+        "a full snapshot": ({}, {}, FILE + ROWS),
+        "a database file": (CHECKPOINT, {}, FILE),
+        "a file of unknown size": (CHECKPOINT | {"kv": UNMEASURED}, {}, ROWS),
+        "an unchecked database": (CHECKPOINT | {"alarms": [{"code": "state_unchecked"}]}, {}, FILE + ROWS),
+        "different releases": (CHECKPOINT, {"version": "0.3.0"}, FILE + ROWS),
+        "release 0.3": ({"version": "0.3.0", "kv": UNMEASURED}, {}, ROWS),
+        "release 0.2": ({"version": "0.2.0", "kv": UNMEASURED}, {}, 2 * ROWS),
+    },
+)
+def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes):
+    needed = SPACE_RESERVE_BYTES + data_bytes
+    polls = [with_store(leader, target | {"free_bytes": free}) for free in (needed - 1, needed)]
+    assert [enough_space(observed, 3).verdict for observed in polls] == ["fail", "ok"]
+
+
+@cases(
+    "leader, target, snapshot_bytes",
+    {
+        "it has a full snapshot": ({}, {}, 0),
+        "it sends its database file": (CHECKPOINT, {}, 0),
+        "it must take a full snapshot": (CHECKPOINT, {"version": "0.3.0"}, ROWS),
+    },
+)
+def test_the_leader_needs_space_for_what_it_sends(leader, target, snapshot_bytes):
+    needed = BULK_RESERVE_BYTES + snapshot_bytes
+    polls = [with_store(leader | {"free_bytes": free}, target) for free in (needed - 1, needed, None)]
+    assert [enough_space(observed, 3).verdict for observed in polls] == ["fail", "ok", "ok"]
+
+
+@cases(
+    "observed, words, advised",
+    {
+        "the leader is full": (poll(own={1: {"free_bytes": 5}}), "5 B free on node 1", ["transfer-leader"]),
+        "the target is full": (poll(own={3: {"free_bytes": 5}}), "5 B", []),
+        "the full target leads": (poll(leader=3, own={3: {"free_bytes": 5}}), "5 B", []),
+        "the target is silent": (poll(silent=[3]), "unknown", []),
+        "no node answers": (NOBODY, "unknown", []),
+    },
+)
+def test_a_lack_of_space_is_explained_and_can_be_overridden(observed, words, advised):
+    found = enough_space(observed, 3)
+    assert (found.verdict, found.overridable, commands(found)) == ("fail", True, advised)
+    assert words in found.measured
+
+
+FENCED = poll(own={3: RECOVERING | OLDER_COPY})
+
+
+@cases(
+    "observed, retires, verdict, advised",
+    {
+        "no run": (poll(), False, "ok", []),
+        "no node answers": (NOBODY, False, "ok", []),
+        "a permission": (poll(replication={3: ARMED}), False, "fail", ["allow-next-revert --to 3 --no-allow"]),
+        "a recovery": (poll(own={3: RECOVERING}), False, "fail", ["health --wait"]),
+        "a recovery that can end": (poll(own={3: RECOVERING}), True, "fail", ["health --wait"]),
+        "an engine that cannot start": (poll(own={3: RECOVERING | {"alarms": [{"code": "cannot_start"}]}}), False, "ok", []),
+        "an older copy that stays": (FENCED, False, "fail", ["rejoin-node 3 --blank"]),
+        "an older copy that is set aside": (FENCED, True, "ok", []),
+    },
+)
+def test_signs_of_another_run_are_refused(observed, retires, verdict, advised):
+    found = no_lock(observed, 3, None, retires=retires)
+    assert (found.verdict, commands(found)) == (verdict, advised)
+
+
+def test_the_advice_about_a_lock_comes_before_other_advice():
+    observed = poll(own={3: RECOVERING}, replication={3: ARMED})
+    assert commands(no_lock(observed, 3, LockHolder("run 7", Command("runs resume")))) == ["runs resume"]
+
+
+def test_a_lock_can_be_overridden():
+    found = no_lock(poll(), 3, LockHolder("run 7", ""))
+    assert (found.verdict, found.measured, found.overridable) == ("fail", "run 7", True)
+
+
+@pytest.mark.parametrize(("left_ms", "ending"), [(None, "less data"), (5000, "5.0 s)")])
+def test_a_permission_is_shown_with_its_time_limit(left_ms, ending):
+    observed = poll(replication={3: ARMED | {"revert_armed_ms_left": left_ms}})
+    assert no_lock(observed, 3, None).measured.endswith(ending)
+
+
+@pytest.mark.parametrize(
+    ("voters", "silent", "verdict", "tolerance"),
+    [(3, [], "ok", 0), (3, [2], "fail", -1), (4, [2], "fail", -1), (5, [], "ok", 1), (5, [2], "ok", 0)],
+)
+def test_the_target_does_not_count_towards_the_quorum(voters, silent, verdict, tolerance):
+    observed = poll(voters, silent=silent)
+    assert (quorum_without_target(observed, 3).verdict, tolerance_left(observed, 3)) == (verdict, tolerance)
+
+
+@pytest.mark.parametrize(("voters", "words"), [(2, "data directory of node 2"), (3, "start node 3")])
+def test_only_a_cluster_of_two_needs_the_old_directory_for_a_quorum(voters, words):
+    assert words in quorum_without_target(poll(voters, silent=[2, 3]), 2).hint
+
+
+@pytest.mark.parametrize(("silent", "ending"), [([3], "without node 3"), ([2, 3], "(node 2 does not answer)")])
+def test_the_other_voters_that_are_away_are_named(silent, ending):
+    assert voters_up_without(poll(silent=silent), 3).endswith(ending)
