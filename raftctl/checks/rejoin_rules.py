@@ -109,8 +109,8 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     needed = in_every_majority(count)
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
-    holds = count > 1 and len(up) >= needed
-    hint = "a cluster of one node has no others to rebuild it from" if count == 1 else ""
+    holds = bool(up) and len(up) >= needed
+    hint = "a cluster of one node has no others to rebuild it from" if voters == (target,) else ""
     result = finding("holders-without-target", holds, measured, f"at least {needed}", hint=hint)
     is_voter = target in voters
     if holds and is_voter and len(up) < quorum:

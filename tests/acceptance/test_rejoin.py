@@ -10,7 +10,7 @@ import shutil
 import pytest
 
 from tests.acceptance.cluster import Cluster, Json, Load
-from tests.acceptance.rejoining import assert_nothing_lost, assert_whole, files, fill, rejoin
+from tests.acceptance.rejoining import SURE, assert_nothing_lost, assert_whole, files, fill, rejoin
 
 
 def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(cluster: Cluster):
@@ -38,6 +38,16 @@ def test_a_node_is_rebuilt_under_load_and_no_acknowledged_write_is_lost(cluster:
         rejoin(cluster, node)
         load.more(50)
     assert_nothing_lost(load, node)
+
+
+def test_the_learner_of_a_single_voter_is_rebuilt(make_cluster):
+    cluster = make_cluster(2)
+    cluster.begin()
+    (node,) = cluster.followers()
+    cluster.raftctl("member", "demote", str(node.node_id), *SURE)
+    fill(cluster, 20)
+    rejoin(cluster, node)
+    assert_whole(cluster, node)
 
 
 # -- refused: nothing changed ----------------------------------------------------------------------

@@ -106,6 +106,7 @@ def test_only_a_leader_hands_over_first(leader, verdict, who):
     {
         "no node answers": (NOBODY, 3, "fail"),
         "the only voter": (poll(1), 1, "fail"),
+        "the learner of the only voter": (poll(1, learners=1), 2, "ok"),
         "one other of two": (poll(2), 2, "warn"),
         "two others of three": (poll(), 3, "ok"),
         "one other of three": (poll(silent=[2]), 3, "fail"),
@@ -119,9 +120,9 @@ def test_every_quorum_must_include_a_holder_of_the_barrier(observed, target, ver
     assert holders(observed, target).verdict == verdict
 
 
-@pytest.mark.parametrize(("voters", "is_alone"), [(1, True), (2, False)])
-def test_only_a_single_node_is_told_that_it_has_no_others(voters, is_alone):
-    assert ("no others" in holders(poll(voters, silent=[2]), 1).hint) == is_alone
+@pytest.mark.parametrize(("voters", "target", "is_alone"), [(1, 1, True), (1, 2, False), (2, 1, False)])
+def test_only_a_single_voter_is_told_that_it_has_no_others(voters, target, is_alone):
+    assert ("no others" in holders(poll(voters, learners=1), target).hint) == is_alone
 
 
 def test_writes_must_not_stop_while_all_holders_are_drained():
