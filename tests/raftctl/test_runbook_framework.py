@@ -5,125 +5,26 @@ a run where it is.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY as KEY
 from raftctl.checks.findings import finding
-from raftctl.config.settings import Flags
-from raftctl.errors import CtlError
-from raftctl.output.prompt import Tier
-from raftctl.runbook import journal, lock, registry, runner, takeover
+from raftctl.runbook import journal, lock, registry, takeover
 from raftctl.runbook.builtin.rolling_restart import RestartState
-from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.framework import Run, point_of_no_return
 from raftctl.runbook.journal import find_run, read_runs
-from raftctl.runbook.state import Facts, State, facts_of, state_of
-from raftctl.session import Session
+from raftctl.runbook.state import Facts, facts_of, state_of
 from tests.messages import mentions
 from tests.raftctl.killing import the_run
-
-
-class Params(msgspec.Struct, frozen=True):
-    number: int
-
-
-class ToyState(State):
-    seed: int = 0
-    done: dict[str, int] = {}  # noqa: RUF012 (msgspec copies it)
-
-
-class Toy(Runbook):
-    """Three steps, of which a test may change each part. `calls`: what happened, in order."""
-
-    name = "toy"
-    state_type = ToyState
-    holds = True
-    calls: ClassVar[list[str]] = []
-    acts: ClassVar[dict[str, Callable[[Run], Any]]] = {}
-    reason: str | None = None
-
-    def __init__(self, params: Params) -> None:
-        self.params: Params = params
-
-    def plan(self, session, observed, lock_holder) -> Plan:
-        rules = [
-            finding("toy-rule", self.holds, "2 of 3", "3 of 3", overridable=True),
-            finding("no-lock", lock_holder is None, str(lock_holder or "free"), "free", overridable=True),
-        ]
-        return Plan(
-            cluster=observed.cluster, what="playing", findings=rules, steps=["play"], tier=Tier.MILD, state=ToyState(seed=7)
-        )
-
-    def steps(self, run: Run) -> Sequence[Step]:
-        return [self._step(name) for name in ("a", "b", "c")]
-
-    def _step(self, name: str) -> Step:
-        def part(verb: str) -> Callable[[Run], Any]:
-            def act(run: Run) -> Any:
-                self.calls.append(f"{verb} {name}")
-                if f"{verb} {name}" in self.acts:
-                    return self.acts[f"{verb} {name}"](run) or ""
-                if verb == "do":
-                    self.state.done[name] = self.params.number
-                return ""
-
-            return act
-
-        return Step(
-            name=name,
-            title=f"Step {name}",
-            precheck=part("precheck"),
-            do=part("do"),
-            verify=part("verify"),
-            undo=part("undo") if name != "b" else None,
-        )
-
-    def why_no_undo(self, run: Run) -> str | None:
-        return self.reason
-
-    def secure(self, run: Run) -> None:
-        self.calls.append("secure")
+from tests.raftctl.toy_runbook import Toy, abort, ended, fails, registered_toy, resume, session, start
 
 
 @pytest.fixture
-def toy(raftctl, cluster, clock, monkeypatch: pytest.MonkeyPatch) -> type[Toy]:
-    monkeypatch.setattr(Toy, "calls", [])
-    monkeypatch.setattr(Toy, "acts", {})
-    made = dict(registry.RUNBOOKS) | {"toy": lambda params: Toy(msgspec.convert(params, Params))}
-    monkeypatch.setattr(registry, "RUNBOOKS", made)
-    return Toy
-
-
-def session(**flags: Any) -> Session:
-    return Session(Flags(**flags))
-
-
-def fails(code: str = "not_observed", message: str = "it did not work") -> Callable[[Run], Any]:
-    def act(_run: Run) -> Any:
-        raise CtlError(code, message)
-
-    return act
-
-
-def ended(act: Callable[[], object]) -> CtlError:
-    with pytest.raises(CtlError) as caught:
-        act()
-    return caught.value
-
-
-def start(**flags: Any) -> None:
-    runner.start(session(**flags), Toy(Params(5)))
-
-
-def resume(**flags: Any) -> None:
-    runner.resume(session(**flags), the_run().run_id)
-
-
-def abort(**flags: Any) -> None:
-    runner.abort(session(**flags), the_run().run_id)
+def toy(raftctl, cluster, clock, monkeypatch):
+    return registered_toy(monkeypatch)
 
 
 def test_each_step_is_prechecked_done_and_seen_to_be_done(toy):
