@@ -68,7 +68,10 @@ PARTS = {
     ),
     "runner": Part(
         ["raftctl/runbook/runner.py"],
-        _files("tests/raftctl/test_", "runbook_framework runbook_lock runs repeated_runs"),
+        _files(
+            "tests/raftctl/test_",
+            "runbook_framework runbook_planning runbook_succession runbook_resuming runbook_lock runs repeated_runs",
+        ),
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks waiting"),
