@@ -18,6 +18,7 @@ from tests.runtime.scripted import Scene, ScriptedEngine
 
 @pytest.fixture
 async def made():
+    """Make a loop. Its timer runs only with `ticks=True`, as a stalled test would otherwise see ticks at any point."""
     loops = []
 
     def make(
@@ -25,6 +26,8 @@ async def made():
         config: Config | None = None,
         log: LogStorage | None = None,
         transport: LocalTransport | None = None,
+        *,
+        ticks: bool = False,
     ) -> EngineLoop:
         loop = EngineLoop(
             engine,
@@ -40,6 +43,8 @@ async def made():
         )
         loops.append(loop)
         loop.start()
+        if not ticks:
+            loop._ticker.stop()
         return loop
 
     yield make

@@ -221,7 +221,7 @@ async def test_time_goes_on_by_ticks(made):
             ticked.set()
         return []
 
-    made(ScriptedEngine(answer))
+    made(ScriptedEngine(answer), ticks=True)
     await asyncio.wait_for(ticked.wait(), 120)
 
 
