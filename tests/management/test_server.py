@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
+import weakref
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -15,7 +16,7 @@ from raft_engine.management import admission
 from raft_engine.management.http import connection
 from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
-from tests.management.wire import problem_of, request, status_of
+from tests.management.wire import problem_of, request, rest_of, status_of, until
 from tests.properties import examples
 from tests.transport.peers import gone
 
@@ -152,6 +153,21 @@ async def test_a_giant_body_is_refused_before_it_is_sent(endpoint):
     assert (status_of(reply), problem_of(reply)["code"]) == (413, "too_large")
 
 
+async def test_the_check_of_timeouts_keeps_no_closed_connection_alive(monkeypatch):
+    class Closing:
+        def check_timeouts(self, now):
+            connections.clear()
+
+    monkeypatch.setattr(connection, "SWEEP_INTERVAL_S", 0)
+    connections = [Closing()]
+    found = weakref.ref(connections[0])
+    sweeping = asyncio.create_task(connection.sweep(connections, asyncio.get_running_loop()))
+    await until(lambda: not connections)
+    is_freed = found() is None
+    sweeping.cancel()
+    assert is_freed
+
+
 async def test_a_connection_on_which_nothing_comes_is_closed(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "REQUEST_ARRIVES_WITHIN_S", 0.0)
     assert await endpoint.send(b"", half_close=False) == b""
@@ -160,9 +176,12 @@ async def test_a_connection_on_which_nothing_comes_is_closed(endpoint, monkeypat
 @pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=5s"])
 @pytest.mark.parametrize("missing", [1, 2, 20, 60])
 async def test_a_request_that_does_not_come_to_its_end_is_408(endpoint, monkeypatch, path, missing):
-    monkeypatch.setattr(connection, "REQUEST_ARRIVES_WITHIN_S", 0.0)
     data = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nvaluevalu".encode()
-    reply = await endpoint.send(data[:-missing], half_close=False)
+    async with endpoint.connect() as (reader, writer):
+        writer.write(data[:-missing])
+        await until(lambda: any(one._partial or one.is_parsing for one in endpoint.server._server.server_state.connections))
+        monkeypatch.setattr(connection, "REQUEST_ARRIVES_WITHIN_S", 0.0)
+        reply = await rest_of(reader)
     assert (status_of(reply), problem_of(reply)["code"]) == (408, "request_timeout")
     assert endpoint.node.store.get(b"k") is None
 

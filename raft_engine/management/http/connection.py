@@ -318,6 +318,10 @@ async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) 
     """Check the timeouts of all connections periodically."""
     while True:
         await asyncio.sleep(SWEEP_INTERVAL_S)
-        now = loop.time()
-        for connection in [cast("Connection", one) for one in connections]:
-            connection.check_timeouts(now)
+        _check_all(connections, loop.time())
+
+
+def _check_all(connections: Iterable[object], now: float) -> None:
+    """Check each connection. Inside `sweep`, the variable of this loop would keep a closed connection alive."""
+    for connection in [cast("Connection", one) for one in connections]:
+        connection.check_timeouts(now)
