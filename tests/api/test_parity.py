@@ -107,6 +107,7 @@ async def test_a_new_node_that_does_not_answer_becomes_no_voter(leader):
     new = {peer(4): addresses([4])[NodeId(4)]}
     outcome = await leader.change_membership(add_learners=new, add_voters=[4], wait_s=0.1)
     assert (True, False, [1, 2, 3], [4]) == (outcome.changed, outcome.observed, leader.voter_ids, leader.learner_ids)
+    await leader.write_blank().applied()  # the learner's entry is committed by then
     with pytest.raises(LearnerLagging):
         await leader.change_membership(add_voters=[4])
 

@@ -20,7 +20,7 @@ from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
 from tests.management.piped import DATE
-from tests.management.wire import Endpoint
+from tests.management.wire import Endpoint, read_reply
 from tests.properties import examples
 
 PUT = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
@@ -381,8 +381,11 @@ async def test_a_stopping_endpoint_answers_a_waiting_client(endpoint, node, monk
 
 
 async def test_an_idle_connection_is_closed(endpoint, monkeypatch):
-    monkeypatch.setattr(connection, "KEEP_ALIVE_S", -1.0)
-    assert (await _replies(endpoint.port, PUT, 2, 0)).count(b"HTTP/1.1 200") == 1
+    async with endpoint.connect() as (reader, writer):
+        writer.write(PUT)
+        assert (await read_reply(reader)).status == 200
+        monkeypatch.setattr(connection, "KEEP_ALIVE_S", -1.0)
+        assert await reader.read() == b""
 
 
 async def test_a_stopping_endpoint_answers_every_held_request_that_is_answered_at_once(endpoint, node, monkeypatch):

@@ -481,6 +481,7 @@ async def test_a_write_lingers_no_longer_than_it_may(made):
 async def test_while_a_lone_write_is_on_its_way_the_loop_does_not_sleep(made, monkeypatch):
     went_round = asyncio.Event()
     monkeypatch.setattr(busy_polling.os, "sched_yield", went_round.set)
+    monkeypatch.setattr(ticker, "clock_gettime", lambda _clock: 1.0)  # a stall must not end the polling
     entry = make_entry(Term(1), NodeId(1), LogIndex(1), EntryKind.NORMAL, b"a")
 
     def append(event: Event) -> list[Command]:

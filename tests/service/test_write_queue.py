@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest import mock
 
 import pytest
 
@@ -73,9 +74,11 @@ async def test_each_write_has_its_own_time_limit(write):
 
 
 async def test_writes_with_one_limit_end_in_turn_also_beside_answered_ones(way, write, engine):
-    answers = [await write(b"%d" % number, 0.05) for number in range(4)]
-    engine.submitted[1][1]("second")
-    assert await answers[1] == "second"
+    loop = asyncio.get_running_loop()
+    with mock.patch.object(loop, "time", return_value=loop.time()):  # no limit passes before the answer
+        answers = [await write(b"%d" % number, 0.05) for number in range(4)]
+        engine.submitted[1][1]("second")
+        assert await answers[1] == "second"
     later = await write(b"later", 0.05)
     for answer in (answers[0], answers[2], answers[3], later):
         with pytest.raises(TimeoutError):
