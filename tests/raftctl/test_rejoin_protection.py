@@ -39,3 +39,9 @@ def test_the_barrier_is_written_again_before_the_wipe(cluster, raftctl, event):
     levers = cluster.levers()
     assert levers[: levers.index("/v1/node/wipe")].count("/v1/barrier") == 2
     assert_rebuilt(cluster)
+
+
+def test_no_barrier_is_written_if_a_driver_wrongly_reports_a_stop(cluster, raftctl, clock, monkeypatch):
+    monkeypatch.setattr("raftctl.runbook.drivers.http_local.HttpDriver.stop", lambda _driver: None)
+    assert raftctl(f"{LINE} -o json", code=None).error["step"] == "stop"
+    assert not {"/v1/barrier", "/v1/node/wipe"} & {*cluster.levers()}
