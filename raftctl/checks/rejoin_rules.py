@@ -102,18 +102,19 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     """Check that n - q + 1 voters other than the target are up to hold the barrier.
 
     n is the number of voters, and q is the size of a quorum. Every later quorum then includes a holder.
+    If the target is a learner, the leader requires a whole quorum, as for any entry.
     """
     voters = observed.membership.voters
     count = len(voters)
     quorum = majority(count)
-    needed = in_every_majority(count)
+    is_voter = target in voters
+    needed = in_every_majority(count) if is_voter else quorum
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     holds = bool(up) and len(up) >= needed
     hint = "a cluster of one node has no others to rebuild it from" if voters == (target,) else ""
     result = finding("holders-without-target", holds, measured, f"at least {needed}", hint=hint)
-    is_voter = target in voters
-    if holds and is_voter and len(up) < quorum:
+    if holds and len(up) < quorum:
         stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
         if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
             return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)

@@ -114,6 +114,8 @@ def test_only_a_leader_hands_over_first(leader, verdict, who):
         "two others of four": (poll(4, silent=[2]), 3, "warn"),
         "one of those two is drained": (poll(4, silent=[2], own={1: DRAINED}), 3, "warn"),
         "a learner stops no writes": (poll(2, learners=1), 3, "ok"),
+        "a learner and three of four voters": (poll(4, learners=1, silent=[2]), 5, "ok"),
+        "a learner and two of four voters": (poll(4, learners=1, silent=[2, 3]), 5, "fail"),
     },
 )
 def test_every_quorum_must_include_a_holder_of_the_barrier(observed, target, verdict):
