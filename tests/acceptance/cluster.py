@@ -141,7 +141,7 @@ class Node:
     """One node: its files, its ports, and the process while there is one. `is_serviced`: others
     start and stop it too.
 
-    `source`: the tree whose program it runs.
+    `source`: the tree whose program it runs. `forks`: see `Cluster.fork_nodes`.
     """
 
     node_id: int
@@ -151,7 +151,8 @@ class Node:
     extra: str = ""
     is_serviced: bool = False
     source: Path = ROOT
-    process: subprocess.Popen[bytes] | None = None
+    forks: bool = False
+    process: subprocess.Popen[bytes] | forked.ForkedNode | None = None
     tls: ssl.SSLContext | None = None
     headers: dict[str, str] = field(default_factory=dict)
     client: httpx.Client = field(init=False)
@@ -217,9 +218,13 @@ class Node:
     def launch(self, *options: str, before: Sequence[str] = ()) -> None:
         """Start the process, and wait for nothing."""
         assert not self.alive
+        words = ["serve", "--config", str(self.config), *options]
+        if self.forks and not before and self.source == ROOT:
+            self.process = forked.ForkedNode(words, self.log, self.source)
+            return
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                [*before, sys.executable, "-m", "raft_engine", "serve", "--config", str(self.config), *options],
+                [*before, sys.executable, "-m", "raft_engine", *words],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -382,6 +387,15 @@ raft = "{node.raft_address}"
         return {str(node.node_id): {"raft": node.raft_address, "management": node.url} for node in self}
 
     # -- start and stop
+
+    def fork_nodes(self) -> None:
+        """Start the nodes without the cost of their imports, except for node 1.
+
+        Forked processes share the seed of `hash`. Node 1 has its own, so a result that depends on the order of a set
+        still differs between nodes. Do not fork nodes whose memory or time to start is measured.
+        """
+        for node in self:
+            node.forks = node.node_id != 1
 
     def start(self) -> None:
         for node in self:

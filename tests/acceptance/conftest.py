@@ -60,6 +60,7 @@ def make_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Clu
 
     def make(count: int = 3, **raft: int | bool) -> Cluster:
         cluster = Cluster(tmp_path / f"c{len(made)}", count, **raft)
+        cluster.fork_nodes()
         made.append(cluster)
         return cluster
 

@@ -77,6 +77,7 @@ class Subject(abc.ABC):
 
     def __init__(self, directory, driver):
         self.cluster, self.driver = Cluster(directory, self.count, **_RAFT), driver
+        self.cluster.fork_nodes()
         self.target = self.other = self.load = None
 
     @abc.abstractmethod
