@@ -5,6 +5,7 @@
 It builds the sdist, and from the sdist a compiled manylinux wheel for each Python. Without arguments
 it takes every supported Python on PATH. It then installs each wheel, the sdist and the last commit
 of this clone outside the checkout, and runs the three main commands on a local cluster.
+The files in dist/ are replaced only after every check has passed.
 """
 
 from __future__ import annotations
@@ -53,16 +54,38 @@ def pythons_on_path() -> list[str]:
     """Return one working interpreter for each version that the package names in its classifiers."""
     versions = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"]))
     found = [path for version in versions if (path := shutil.which(f"python{version}"))]
-    return [path for path in found if subprocess.run([path, "-V"], capture_output=True, check=False).returncode == 0]
+    return [path for path in found if starts(path)]
+
+
+def starts(python: str) -> bool:
+    path = shutil.which(python)
+    return path is not None and subprocess.run([path, "-V"], capture_output=True, check=False).returncode == 0
+
+
+def check_inputs(pythons: list[str]) -> None:
+    """Exit if the clone or an interpreter is wrong, before any time is spent on a build."""
+    if changes := run("git", "status", "--short"):
+        sys.exit(
+            f"error: these changes are not committed:\n{changes}hint: a release is built from a commit; commit or remove them"
+        )
+    version = PROJECT["version"]
+    for name in ("raft_engine/__init__.py", "raftctl/__init__.py"):
+        if f'__version__ = "{version}"' not in (ROOT / name).read_text("utf-8"):
+            sys.exit(f'error: {name} does not have the version of pyproject.toml\nhint: set __version__ = "{version}" there')
+    for python in pythons:
+        if not starts(python):
+            sys.exit(
+                f"error: WHEELS_FOR names {python}, which cannot be started\nhint: give a program on PATH, or its full path"
+            )
 
 
 def build_wheel(python: str, sdist: Path, scratch: Path) -> Path:
-    """Compile the sdist for one Python, and give the wheel the oldest manylinux tag that it satisfies."""
+    """Compile the sdist for one Python, and put beside it a wheel with the oldest manylinux tag that fits."""
     built, repaired = Path(tempfile.mkdtemp(dir=scratch)), Path(tempfile.mkdtemp(dir=scratch))
     run("uv", "build", "--wheel", "--python", python, "--out-dir", built, sdist)
     run("auditwheel", "repair", "--wheel-dir", repaired, *built.glob("*.whl"))
     (wheel,) = repaired.glob("*.whl")
-    return Path(shutil.copy(wheel, DIST))
+    return Path(shutil.copy(wheel, sdist.parent))
 
 
 def try_installed(source: str, python: str, scratch: Path) -> str:
@@ -85,21 +108,22 @@ def try_installed(source: str, python: str, scratch: Path) -> str:
 
 
 def main(pythons: list[str]) -> None:
-    if run("git", "status", "--porcelain"):
-        sys.exit("error: this clone has changes that are not committed\nhint: a release is built from a commit")
+    check_inputs(pythons)
     pythons = pythons or pythons_on_path() or [sys.executable]
-    shutil.rmtree(DIST, ignore_errors=True)
     with tempfile.TemporaryDirectory(prefix="raftctl-release-") as name:
-        scratch = Path(name)
+        scratch, files = Path(name), Path(name, "dist")
         run("git", "clone", "--quiet", ROOT, scratch / "clone")  # so that no ignored file enters the sdist
-        run("uv", "build", "--sdist", "--out-dir", DIST, scratch / "clone")
-        (sdist,) = DIST.glob("*.tar.gz")
+        run("uv", "build", "--sdist", "--out-dir", files, scratch / "clone")
+        (sdist,) = files.glob("*.tar.gz")
         for python in pythons:
+            print(f"Compiling for {python}, which takes about two minutes.", flush=True)
             wheel = build_wheel(python, sdist, scratch)
             print(f"{wheel.name}: {try_installed(str(wheel), python, scratch)}", flush=True)
-        run("twine", "check", "--strict", sdist, *DIST.glob("*.whl"))
+        run("twine", "check", "--strict", sdist, *files.glob("*.whl"))
         for title, source in ((sdist.name, str(sdist)), ("git URL", f"git+{(scratch / 'clone').as_uri()}")):
             print(f"{title}: {try_installed(source, pythons[0], scratch)}", flush=True)
+        shutil.rmtree(DIST, ignore_errors=True)
+        shutil.move(files, DIST)
     print("The files in dist/ passed twine check and ran the main job. Nothing was uploaded.")
 
 
