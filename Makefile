@@ -111,7 +111,7 @@ acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off
 
 verify: $(SITE_TOOLS) ## Style, types, layers, generated files, and a strict build of the site into build/site; changes no source
 	$(BIN)/ruff check --quiet
-	$(BIN)/ruff format --check --quiet
+	$(BIN)/ruff format --check --quiet || { echo "hint: make fix formats the code" >&2; exit 1; }
 	$(BIN)/mypy --no-error-summary -p raft_engine -p raftctl
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m scripts.generate --check

@@ -33,7 +33,7 @@ def library(tmp_path_factory):
     except subprocess.CalledProcessError:
         if all(Path("/usr/include", name).exists() for name in ("sqlite3ext.h", "zlib.h")):
             raise
-        pytest.skip("needs the headers of SQLite and zlib")
+        pytest.skip("needs the headers of SQLite and zlib (apt-get install libsqlite3-dev zlib1g-dev)")
 
 
 @pytest.fixture(autouse=True)

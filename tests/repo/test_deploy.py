@@ -25,7 +25,7 @@ NAME = re.compile(r"\b(?:raft|process)_\w+")
 
 def test_systemd_takes_every_unit(tmp_path):
     if shutil.which("systemd-analyze") is None:
-        pytest.skip("needs systemd-analyze")
+        pytest.skip("needs systemd-analyze (apt-get install systemd)")
     units = []
     for unit in SYSTEMD.iterdir():
         # neither the programs nor their manual need to be installed here
