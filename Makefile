@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix docs pictures pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -27,7 +27,10 @@ SOAK_MINUTES := $(if $(filter file,$(origin MINUTES)),60,$(MINUTES))
 REJOINS ?= 50
 COMMANDS ?= 10000
 FIRST ?= new
+FIRST_SEED := $(if $(filter new,$(FIRST)),$(shell date +%s),$(FIRST))
+SEED ?= 1
 JOBS ?= 2
+WORKERS ?= 3
 MIXED ?= 0
 SEEDS ?= 300
 TLS := none
@@ -38,11 +41,13 @@ SANDBOX = $(CURDIR)/.demo/$@
 IN_SANDBOX = rm -rf $(SANDBOX) && mkdir -p $(SANDBOX)/tmp $(SANDBOX)/home && env HOME=$(SANDBOX)/home TMPDIR=$(SANDBOX)/tmp \
 	XDG_CONFIG_HOME=$(SANDBOX)/config XDG_STATE_HOME=$(SANDBOX)/state XDG_CACHE_HOME=$(SANDBOX)/cache XDG_DATA_HOME=$(SANDBOX)/data \
 	RAFTCTL_CONFIG=$(SANDBOX)/config.toml RAFTCTL_STATE=$(SANDBOX)/state/raftctl RAFTCTL_DEV_DIR=$(SANDBOX)/dev
-TEST = $(BIN)/python -m pytest -q -n 4 --dist worksteal
+# TESTS holds further options for pytest. Each target leaves the duration of every test in build/junit.
+PYTEST = -m pytest -q --durations 5 --junitxml $(CURDIR)/build/junit/$@.xml $(TESTS)
+TEST = $(BIN)/python $(PYTEST) -n $(WORKERS) --dist worksteal
 TEST_PLAIN = $(TEST) --ignore tests/acceptance
 # In the copy, so that nothing of the plain source can be imported by mistake.
 PYTHON_COMPILED = env --chdir=.compiled PYTHONPATH=$(CURDIR)/.compiled $(CURDIR)/$(BIN)/python
-TEST_COMPILED = $(PYTHON_COMPILED) -m pytest -q -p no:cacheprovider
+TEST_COMPILED = $(PYTHON_COMPILED) $(PYTEST) -p no:cacheprovider
 # BUILD=compiled runs acceptance, simulate, simulate-slice and simulate-rejoins on the compiled
 # build, in its copy of this clone.
 BUILD := plain
@@ -50,9 +55,6 @@ PYTHON_OF_BUILD = $(if $(filter compiled,$(BUILD)),$(PYTHON_COMPILED),$(BIN)/pyt
 NEEDED_BY_BUILD := $(filter compiled,$(BUILD))
 # The packages with compiled modules, and simulated clusters, which run the core most.
 COMPILED_PACKAGES := $(addprefix tests/,api core kv lifecycle management runtime server service storage transport simulation)
-
-help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
 
 $(MADE):
 	@[ ! -e $(VENV) ] || [ -f $(VENV)/pyvenv.cfg ] || { echo "error: $(VENV) is no virtual environment; move it elsewhere" >&2; exit 1; }
@@ -76,40 +78,14 @@ $(SITE_TOOLS): $(TOOLS)
 	$(INSTALL) --constraint constraints.txt --group docs
 	@touch $@
 
-demo: $(PROGRAMS) ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
+demo: $(PROGRAMS) ## A tour on three real nodes, which it then removes
 	@$(BIN)/python scripts/demo.py
 
-test: $(TOOLS) ## The tests, on the plain source, in five to ten minutes; what explores every case is left to test-all
-	@$(IN_SANDBOX) $(TEST) -m "not exhaustive"
+test: $(TOOLS) ## The quick tests, and the main commands on real nodes
+	@$(IN_SANDBOX) $(TEST) --tier quick --ignore tests/repo
 	@rm -rf $(SANDBOX)
 
-test-all: test test-rest ## Every test and campaign that a change must pass: about an hour
-
-test-rest: $(TOOLS) ## What test-all adds to test: every case, the campaigns, and real processes on the compiled build
-	@sh scripts/install_etcd.sh
-	@sh scripts/campaigns.sh
-
-test-plain: $(TOOLS) ## Every case of the tests that start no cluster of processes; MARKS=exhaustive for some
-	@$(IN_SANDBOX) $(TEST_PLAIN) -m "$(MARKS)"
-	@rm -rf $(SANDBOX)
-
-test-lowest: $(TOOLS) ## The demo and a slice of the tests, with each dependency at the lowest version that is allowed
-	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(BIN)/python lowest
-	@rm -rf $(SANDBOX)
-
-test-python: $(TOOLS) ## The same slice with the pinned versions on another interpreter: OTHER=python3.14
-	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(or $(OTHER),$(error name the interpreter: OTHER=python3.14)) pinned
-	@rm -rf $(SANDBOX)
-
-quick: $(TOOLS) ## The tests that start no cluster of processes
-	@$(IN_SANDBOX) $(TEST_PLAIN) -m "not exhaustive"
-	@rm -rf $(SANDBOX)
-
-acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
-	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder -m "$(MARKS)" tests/acceptance
-	@rm -rf $(SANDBOX)
-
-verify: $(SITE_TOOLS) ## Style, types, layers, generated files, and a strict build of the site into build/site; changes no source
+verify: $(SITE_TOOLS) ## Check style, types, layers, the docs and the repository
 	$(BIN)/ruff check --quiet
 	$(BIN)/ruff format --check --quiet || { echo "hint: make fix formats the code" >&2; exit 1; }
 	$(BIN)/mypy --no-error-summary -p raft_engine -p raftctl
@@ -117,15 +93,72 @@ verify: $(SITE_TOOLS) ## Style, types, layers, generated files, and a strict bui
 	$(BIN)/python -m scripts.generate --check
 	$(BIN)/python scripts/site_sources.py
 	$(BIN)/zensical build --clean --strict
+	@$(IN_SANDBOX) $(BIN)/python $(PYTEST) -n 2 --tier quick tests/repo
+	@rm -rf $(SANDBOX)
 
-fix: $(TOOLS) ## Format, fix what ruff can fix, write the generated files again
+fix: $(TOOLS) ## Format the code, and write the generated files again
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python -m scripts.generate
 
-docs: $(SITE_TOOLS) ## Serve the manual, with navigation and search, at http://127.0.0.1:8000/
+docs: $(SITE_TOOLS) ## Serve the manual at http://127.0.0.1:8000/
 	@$(BIN)/python scripts/site_sources.py
 	@$(BIN)/zensical serve
+
+test-all: test test-rest ## The tests that CI runs for each change
+
+# ROWS="puts reads" measures some rows, TLS=peers or TLS=all the cost of TLS, and BESIDE=COMMIT that commit too.
+bench: $(TOOLS) ## Measure every claim of speed beside its peers
+	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null
+	@sh benchmarks/install.sh
+	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS)
+	@$(BIN)/python -m scripts.generate
+
+release: $(TOOLS) ## Build and try the sdist and the wheels; uploads nothing
+	@$(BIN)/python scripts/release.py $(WHEELS_FOR)
+
+help: ## List these targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { if (++count == 9) print "\nFurther targets:"; line = sprintf("make %-19s", $$1); \
+		words = split($$2, word, " "); for (i = 1; i <= words; i++) { \
+			if (length(line word[i]) > 79) { print line; line = sprintf("%24s", "") } line = line " " word[i] } print line }' Makefile
+
+test-rest: $(TOOLS) ## What test-all adds to test: the slow tests, slices of the simulators, the wheel, and a tenth of the full tier
+	@sh scripts/install_etcd.sh
+	@sh scripts/campaigns.sh
+
+test-plain: $(TOOLS) ## The tests that start no cluster of processes; TESTS="--tier slow" for one tier
+	@$(IN_SANDBOX) $(TEST_PLAIN) -m "$(MARKS)"
+	@rm -rf $(SANDBOX)
+
+test-tenth: $(TOOLS) ## A tenth of the full tier, chosen by the commit; a test is skipped if its tool is missing
+	@$(IN_SANDBOX) REQUIRE_TOOLS= $(TEST) --tier full --tenth "$$(git rev-parse HEAD)"
+	@rm -rf $(SANDBOX)
+
+test-wheel: $(TOOLS) ## Build the plain wheel from the sdist, install it elsewhere, and run the main commands with it
+	@$(BIN)/python -m scripts.try_wheel
+
+test-lowest: $(TOOLS) ## The demo and a slice of the tests, with each dependency at the lowest version that is allowed
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(BIN)/python lowest
+	@rm -rf $(SANDBOX)
+
+test-newest: $(TOOLS) ## The same slice with the newest release of each dependency, even beyond its upper bound
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(BIN)/python newest
+	@rm -rf $(SANDBOX)
+
+test-python: $(TOOLS) ## The same slice with the pinned versions on another interpreter: OTHER=python3.14
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(or $(OTHER),$(error name the interpreter: OTHER=python3.14)) pinned
+	@rm -rf $(SANDBOX)
+
+quick: $(TOOLS) ## The quick tests, without real nodes
+	@$(IN_SANDBOX) $(TEST_PLAIN) --tier quick --ignore tests/repo
+	@rm -rf $(SANDBOX)
+
+acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
+	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) $(PYTEST) -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder -m "$(MARKS)" tests/acceptance
+	@rm -rf $(SANDBOX)
+
+rehearsal: $(TOOLS) ## A production cluster on hosts with real systemd and sshd, operated under load; needs root; EVENTS="…" for some; PACKAGE=WHEEL
+	@$(BIN)/python -m tests.rehearsal $(if $(PACKAGE),--package "$(PACKAGE)") $(EVENTS)
 
 pictures: $(TOOLS) ## Take the pictures of docs/images again, from a local cluster and the benchmarks' results; needs Chromium
 	@$(BIN)/python -m scripts.pictures
@@ -136,9 +169,12 @@ pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UP
 		$(if $(UPGRADE),--upgrade) --group dev --group docs --group mutation --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
+	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds $(FIRST_SEED)..$(FIRST_SEED) --hours $(HOURS) --jobs 2 --profile mixed
 
-simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
+simulate-sample: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: the first 60 clusters of simulate-slice
+	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..60 --seconds 57 --jobs 2 --profile mixed --twice 4
+
+simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --profile mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
 
 simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
@@ -147,23 +183,23 @@ simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back 
 simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faults: COMMANDS=10000 commands on new seeds, or from FIRST=1 on; JOBS=2
 	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)
 
-failure-points: $(TOOLS) ## Every runbook on real processes with every fault at every place; ALL=1 also with all that may follow
-	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.failure_points $(if $(ALL),--all)
+failure-points: $(TOOLS) ## Every runbook on real processes with every fault at every place; ALL=1 for every combination; EVERY=10 for a sample
+	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.failure_points --seed $(SEED) --every $(or $(EVERY),1) $(if $(ALL),--all)
 	@rm -rf $(SANDBOX)
 
 self-healing: $(TOOLS) ## Real nodes get one fault after the other for MINUTES=5 minutes, and only doctor --fix acts; prints how long it takes
-	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.self_healing --minutes $(MINUTES)
+	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.self_healing --seed $(SEED) --minutes $(MINUTES)
 	@rm -rf $(SANDBOX)
 
 crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
-	@$(BIN)/python -m tests.campaigns.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"
+	@$(BIN)/python -m tests.campaigns.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)" $(if $(HALF),--half $(HALF))
 
 fuzz: $(TOOLS) ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
-	@$(BIN)/python -m tests.campaigns.fuzz_campaign --inputs $(N) --jobs 2
+	@$(BIN)/python -m tests.campaigns.fuzz_campaign --first $(FIRST_SEED) --inputs $(N) --jobs 2
 
 etcd-failure-points: $(TOOLS) ## etcd's runbooks broken at each call, step and request, on real etcd: every point once, or CASES=100 cases; JOBS=2
 	@sh scripts/install_etcd.sh
-	@$(BIN)/python -m tests.acceptance.etcd_failure_points --jobs $(JOBS) $(if $(CASES),--cases $(CASES))
+	@$(BIN)/python -m tests.acceptance.etcd_failure_points --seed $(SEED) --jobs $(JOBS) $(if $(CASES),--cases $(CASES))
 
 storage-campaign: $(TOOLS) ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes
@@ -187,12 +223,6 @@ mutation: $(TOOLS) ## Small bugs, one at a time, in the triggers, the rules of p
 	@$(IN_SANDBOX) $(BIN)/python -m tests.campaigns.mutation --jobs $(JOBS) $(PARTS)
 	@rm -rf $(SANDBOX)
 
-bench: $(TOOLS) ## Every claim of speed, beside its peers in one run, which updates the manual's figures; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
-	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null
-	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS)
-	@$(BIN)/python -m scripts.generate
-
 scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some; KEYS=10000000 for more keys
 	@sh benchmarks/install.sh
 	@.bench/venv/bin/python benchmarks/scale.py $(if $(KEYS),--keys-max $(KEYS)) $(CURVES)
@@ -204,15 +234,12 @@ compiled: $(TOOLS) ## A copy of this clone in .compiled/ with the hot modules co
 	@$(BIN)/python scripts/compile.py
 
 compiled-quick: compiled ## The compiled build: tests of the packages with compiled modules, and simulated clusters
-	@$(IN_SANDBOX) $(TEST_COMPILED) -n 4 --dist worksteal -m "not exhaustive" $(COMPILED_PACKAGES)
+	@$(IN_SANDBOX) $(TEST_COMPILED) -n 4 --dist worksteal --tier quick --tier slow $(COMPILED_PACKAGES)
 	@rm -rf $(SANDBOX)
 
 compiled-test: compiled-quick ## The same, then real processes: every trigger, and nodes that are killed
 	@$(IN_SANDBOX) $(TEST_COMPILED) tests/acceptance/test_triggers.py tests/acceptance/test_crashes.py
 	@rm -rf $(SANDBOX)
-
-release: $(TOOLS) ## The sdist and a manylinux wheel for each Python on PATH or in WHEELS_FOR, in dist/; installs and tries each; uploads nothing
-	@$(BIN)/python scripts/release.py $(WHEELS_FOR)
 
 clean: ## Remove .venv and everything that was made here
 	rm -rf .venv .demo .bench .compiled .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info

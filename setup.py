@@ -1,8 +1,22 @@
 """What the package consists of: the plain source, or with RAFT_ENGINE_COMPILED=1 its hot modules
 compiled as well.
 
-Whether a wheel is compiled is decided by scripts/build_backend.py, which runs this file for both
-(docs/decisions/0016-compiled-wheels.md). Compiling needs mypy and a C compiler.
+Compiling needs mypy and a C compiler (docs/internals/design.md).
+
+`make compiled` builds in a copy of the clone, because compiled modules next to the source would
+hide edits. A debugger cannot step into compiled functions, and tests that change the source text
+need the plain build. mypyc's C output is not patched, as that needs CPython's private interfaces.
+
+Compiled modules follow these rules:
+
+- msgspec structs with `msgspec.field` defaults (the core's events) are not compiled. Neither are
+  classes that other classes derive from.
+- A constant that a test changes must not be `Final`.
+- A value that is declared as a `frozenset` must really be one.
+- The handle (`api/writes.py`) checks the types of arguments first, because mypyc's own message is
+  less helpful.
+- `raise … from` loses its cause in compiled code. So the module that attributes an exception to the
+  state machine is not compiled.
 """
 
 from __future__ import annotations
@@ -17,7 +31,6 @@ from typing import Any
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
-from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parent
 JOBS_MAX = 4
@@ -135,21 +148,11 @@ class BuildExtensions(build_ext):
             super().build_extensions()
 
 
-class BuildPython(build_py):
-    """Puts the reason why a wheel is not compiled into it, for `raft-engine --version`."""
-
-    def run(self) -> None:
-        super().run()
-        reason = os.environ.get("RAFT_ENGINE_PLAIN_BECAUSE")
-        if reason:
-            Path(self.build_lib, "raft_engine", "plain_because.txt").write_text(reason + "\n", "utf-8")
-
-
 if __name__ == "__main__":
     setup(
         long_description=description(),
         long_description_content_type="text/markdown",
         extras_require={name: requirements(name) for name in EXTRAS},
         ext_modules=extensions(),
-        cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython},
+        cmdclass={"build_ext": BuildExtensions},
     )

@@ -1,7 +1,8 @@
 #!/bin/sh
-# What `make test-rest` runs: the cases that `make test` leaves out, properties with all their
-# examples, the specification, and real processes and simulated clusters on the compiled build. What
-# cannot run here is left out, and the last line says so; with REQUIRE_TOOLS=1 that is an error.
+# What `make test-rest` runs: the slow tests, the changed rows of the specification, slices of the
+# simulators, the wheel, and a tenth of the full tier. Real processes and simulated clusters run on
+# the compiled build. What cannot run here is left out, and the last line says so; with
+# REQUIRE_TOOLS=1 that is an error.
 #
 # Tests wait for timeouts and disks part of the time. The compiler and the campaigns only compute
 # and have no deadlines, so they run beside the tests at the lowest priority.
@@ -41,7 +42,6 @@ side_by_side() {
 }
 
 others=""
-traces=""
 if command -v cc >/dev/null && .venv/bin/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'; then
     build=compiled
     others="compiled "
@@ -49,10 +49,9 @@ else
     left_out="$left_out the compiled build (needs cc and Python.h; the plain one took its place)"
 fi
 if command -v java >/dev/null; then
-    traces=traces
     others="${others}spec CHANGED=1 "
 else
-    left_out="$left_out spec, traces (need Java)"
+    left_out="$left_out spec (needs Java)"
 fi
 
 if [ -n "$left_out" ] && [ "${REQUIRE_TOOLS:-}" = 1 ]; then
@@ -61,11 +60,9 @@ if [ -n "$left_out" ] && [ "${REQUIRE_TOOLS:-}" = 1 ]; then
 fi
 
 mkdir -p .demo
-export MARKS="exhaustive or hypothesis"
-side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
-# Of the tests with real processes that `make test` has run, only the essential ones are repeated.
-MARKS="exhaustive or essential"
-# Real processes leave the processors idle most, so the longer campaigns run beside them.
+side_by_side "test-plain TESTS=--tier=slow" "${others}simulate-operator COMMANDS=500 FIRST=1"
 # `-o compiled` leaves the copy alone while it is in use.
-side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice simulate-operator COMMANDS=2000 FIRST=1 $traces BUILD=$build"
+side_by_side "-o compiled acceptance TESTS=--tier=slow BUILD=$build" "-o compiled simulate-sample BUILD=$build"
+section "make test-wheel test-tenth"
+make --no-print-directory test-wheel test-tenth
 [ -z "$left_out" ] || printf '\nleft out:%s\n' "$left_out"

@@ -28,6 +28,8 @@ from typing import Any, Self, TypeVar
 
 import httpx
 
+from raftctl.local_cluster import Sandbox
+
 ROOT = Path(__file__).resolve().parent.parent
 RAFTCTL = Path(sys.executable).parent / "raftctl"
 PLACE = ROOT / ".demo" / "demo"
@@ -35,6 +37,8 @@ DEADLINE_S = 120.0
 """For anything that is awaited, on a busy machine too."""
 ELECTIONS_MAX = 10
 FIRST_PORT = 9101
+CALM = "\n[raft]\nelection_timeout_min_ms = 1500\nelection_timeout_max_ms = 3000\n"
+"""With the defaults, one sync of 300 ms makes a transfer of leadership fail."""
 HTTP = httpx.Client(trust_env=False)
 T = TypeVar("T")
 ENVIRONMENT = {
@@ -71,7 +75,7 @@ def tour() -> None:
     """The whole story, in order."""
     take_down()  # what an earlier demo could not: a power cut, kill -9
     say("Three nodes on this machine. Each is a process of its own, with its own data directory.")
-    raftctl("dev up", *port_option())
+    start_cluster()
     say("Some data by hand, and some more by a writer that puts one key after the other.")
     raftctl("kv put greeting hello")
     raftctl("kv get greeting", newline=True)
@@ -94,6 +98,16 @@ def tour() -> None:
     raftctl("dev down --purge")
 
 
+def start_cluster() -> None:
+    """Write the settings of three nodes, and start them."""
+    print("# (Their election timeouts are ten times the default, in case this machine is busy.)")
+    option = port_option()
+    sandbox = Sandbox.create(PLACE / "nodes", 3, int(option[-1]) if option else FIRST_PORT)
+    for settings in sandbox.directory.glob("*/node.toml"):
+        settings.write_text(settings.read_text("utf-8") + CALM, "utf-8")
+    raftctl("dev up", *option)
+
+
 def triggers() -> None:
     """All six of them."""
     say("The six triggers. Each one exits with 0 only when its effect was seen.")
@@ -103,8 +117,8 @@ def triggers() -> None:
     raftctl("purge-log --upto 1000000 --all --yes")
     raftctl(f"transfer-leader --to {follower(but=3)} --yes")
     refused_election()
-    say("Without asking first it is held all the same. That is why it wants the cluster's name.")
-    raftctl(f"elect --node {follower(but=3)} --no-pre-vote --yes --confirm dev")
+    say("With --force the leader is replaced all the same. That is why it wants the cluster's name.")
+    raftctl(f"elect --node {follower(but=3)} --force --yes --confirm dev")
     say("Allowing a node to come back with less than it acknowledged, and taking that back.")
     node = follower()
     raftctl(f"allow-next-revert --to {node} --yes --confirm dev")

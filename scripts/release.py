@@ -27,11 +27,13 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 MAIN_JOB = (
     "dev up",
     "kv put greeting hello",
-    "trigger elect --node 2 --force --yes --confirm dev",
+    "trigger elect --force --yes --confirm dev",
     "purge-log --upto 3 --snapshot --all --yes",
     "rejoin-node 3 --yes --confirm dev",
     "verify digest",
 )
+CALM = "\n[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000\n"
+"""The disk is still busy with the installation, and by default a sync of 300 ms makes an election fail."""
 _LEFT_OUT = ("RAFT", "PYTHON", "VIRTUAL_ENV")
 """Beginnings of the variables that would lead a program back to this clone or to a real cluster."""
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(_LEFT_OUT)} | {
@@ -88,17 +90,22 @@ def build_wheel(python: str, sdist: Path, scratch: Path) -> Path:
     return Path(shutil.copy(wheel, sdist.parent))
 
 
-def try_installed(source: str, python: str, scratch: Path) -> str:
+def try_installed(source: str, python: str, scratch: Path, build: str = "compiled") -> str:
     """Install `source` into a new environment and run the main job with it. Return what `raft-engine --version` prints."""
     home = Path(tempfile.mkdtemp(dir=scratch))
     run("uv", "venv", "--python", python, "venv", cwd=home)
     run("uv", "pip", "install", "--python", "venv", source, cwd=home)
     version = run(home / "venv/bin/raft-engine", "--version", cwd=home).strip()
-    if PROJECT["version"] not in version or "compiled" not in version:
-        sys.exit(f"error: {source} is not the compiled version {PROJECT['version']}: {version}")
+    if PROJECT["version"] not in version or build not in version:
+        sys.exit(f"error: {source} is not the {build} version {PROJECT['version']}: {version}")
     own = {"RAFTCTL_CONFIG": f"{home}/config.toml", "RAFTCTL_STATE": f"{home}/state", "RAFTCTL_DEV_DIR": f"{home}/dev"}
+    own |= {"RAFTCTL_TIMEOUT": "120s", "RAFTCTL_REQUEST_TIMEOUT": "30s"}
     raftctl = home / "venv/bin/raftctl"
     try:
+        for verb in ("up", "down"):
+            run(raftctl, "dev", verb, cwd=home, **own)
+        for settings in home.glob("dev/*/node.toml"):
+            settings.write_text(settings.read_text("utf-8") + CALM, "utf-8")
         for line in MAIN_JOB:
             run(raftctl, *line.split(), cwd=home, **own)
     finally:

@@ -1,6 +1,7 @@
 #!/bin/sh
-# test_slice.sh PYTHON lowest|pinned: runs the demo and the tests that depend most on libraries and on the interpreter, in an
-# environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows.
+# test_slice.sh PYTHON lowest|pinned|newest: runs the demo and the tests that depend most on libraries and on the interpreter, in an
+# environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows,
+# and `newest` at its newest release, whatever the upper bound.
 set -eu
 cd "$(dirname "$0")/.."
 python=$1
@@ -12,12 +13,14 @@ uv=.venv/bin/uv
 if [ "$versions" = lowest ]; then
     "$uv" pip compile --quiet --python "$home" --resolution lowest-direct --no-deps --extra etcd pyproject.toml >"$home/versions.txt"
     grep -E '^(pytest|respx|hypothesis)' constraints.txt >>"$home/versions.txt"
+elif [ "$versions" = newest ]; then
+    "$uv" pip compile --quiet --python "$home" --no-deps --extra etcd pyproject.toml | sed 's/==/>=/' >"$home/versions.txt"
 else
     cp constraints.txt "$home/versions.txt"
 fi
-"$uv" pip install --quiet --python "$home" --constraints "$home/versions.txt" --editable '.[etcd]' --group pytest
+"$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable '.[etcd]' --group pytest
 
-"$home/bin/python" -m pytest -q -n 4 --dist worksteal -m "not exhaustive" \
+"$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \
     tests/common tests/kv/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
     tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py \
     tests/raftctl/test_cert.py tests/raftctl/test_config_editing.py \

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
@@ -58,8 +59,10 @@ class Browser:
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 
     def errors(self) -> list[str]:
-        """Return what the browser complained of, except that a server did not answer."""
-        return [line["message"] for line in self.driver.get_log("browser") if line["source"] != "network"]
+        """Return what the browser complained of on the open page, except that a server did not answer."""
+        ours = self.driver.execute_script("return location.origin")
+        messages = [line["message"] for line in self.driver.get_log("browser") if line["source"] != "network"]
+        return [message for message in messages if message.startswith(ours) or not re.match(r"[\w-]+://", message)]
 
 
 @contextmanager

@@ -6,7 +6,6 @@ import fcntl
 import gc
 import signal
 import sys
-from collections import Counter
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -16,16 +15,22 @@ from hypothesis import HealthCheck, settings
 from raft_engine.common import pacer
 from raftctl.advice import Advice, Command
 from raftctl.command_table import reaches_cluster
+from tests.links import through_link
 
-pytest_plugins = ["tests.skips"]
+pytest_plugins = ["tests.jitter", "tests.skips", "tests.tiers"]
 
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # No deadline, as a busy machine is no failure.
-settings.register_profile("all", deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-settings.register_profile("quick", settings.get_profile("all"), max_examples=25)
+settings.register_profile(
+    "all",
+    deadline=None,
+    derandomize=False,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
+settings.register_profile("quick", settings.get_profile("all"), max_examples=25, derandomize=True, database=None)
 
 
 def _refuse_formatting(advice: Advice | Command, _format: str) -> str:
@@ -40,8 +45,8 @@ Advice.__format__ = Command.__format__ = _refuse_formatting
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Try fewer examples of a property when exhaustive tests are left out."""
-    settings.load_profile("quick" if "not exhaustive" in config.option.markexpr else "all")
+    """In a tier, a property gets few examples, and always the same ones."""
+    settings.load_profile("quick" if config.option.tier else "all")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -66,17 +71,10 @@ def pytest_make_collect_report(collector: pytest.Collector):
         return (yield)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark as exhaustive all but one in N cases of a test that is marked `sampled(N)`."""
-    cases: Counter[str] = Counter()
-    for item in items:
-        mark = item.get_closest_marker("sampled")
-        if mark is not None:
-            test = item.nodeid.partition("[")[0]
-            if cases[test] % mark.args[0]:
-                item.add_marker(pytest.mark.exhaustive)
-            cases[test] += 1
+@pytest.fixture
+def tmp_path(tmp_path):
+    """The directory of a test, reached through a symbolic link, as the data of a service is."""
+    return through_link(tmp_path)
 
 
 @pytest.fixture

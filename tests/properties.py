@@ -6,5 +6,5 @@ from hypothesis import settings
 
 
 def examples(in_full: int) -> int:
-    """Return `in_full`, reduced in `make test` by the same factor as the default number."""
+    """Return `in_full`, reduced under `--tier` by the same factor as the default number."""
     return in_full * settings().max_examples // settings.get_profile("all").max_examples

@@ -20,5 +20,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0                   # the tests of upgrades run earlier releases
-      - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD" && bash .ci/run
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: durations
+          path: build/junit

@@ -1,0 +1,49 @@
+# shellcheck shell=bash
+# What .ci/run and .ci/full share. Both run without a terminal, on Debian 12, as root, and install every tool that they need.
+# A check that cannot run fails there, where `make test` alone would skip it.
+set -euo pipefail
+export CI=true REQUIRE_TOOLS=1
+exec </dev/null
+
+section() {
+    printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60))
+}
+
+fail() {
+    printf 'error: %s\n' "$1" >&2
+    exit 1
+}
+
+step() {
+    section "$@"
+    "$@"
+}
+
+missing_packages() {
+    local row
+    for row; do
+        command -v "${row%% *}" >/dev/null || [ -e "${row%% *}" ] || printf '%s ' "${row#* }"
+    done
+    python3 -c 'import ensurepip, os, sysconfig; os.stat(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null \
+        || printf 'python3 python3-venv python3-dev '
+}
+
+# from_debian ROW…: each row names a program or a file, and the package that has it.
+from_debian() {
+    local missing
+    read -ra missing <<<"$(missing_packages "$@")"
+    [ "${#missing[@]}" -gt 0 ] || return 0
+    [ "$(id -u)" = 0 ] || fail "run this script as root, or first: sudo apt-get install ${missing[*]}"
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+    [ -z "$(missing_packages "$@")" ] || fail "these packages are still missing: $(missing_packages "$@")"
+}
+
+install_tools() {
+    from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" "/usr/include/zlib.h zlib1g-dev" \
+        "/usr/include/sqlite3ext.h libsqlite3-dev" "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
+        "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "etcd etcd-server" "etcdctl etcd-client" \
+        "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
+    make .venv/tools-installed
+    sh scripts/install_etcd.sh
+}
