@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from raft_engine.common.limits import STALL_TIMEOUT_MS
 from raft_engine.errors import ConfigError
 
 LEADER_LEASE: Final = 0.8
@@ -47,6 +48,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     enable_pre_vote: bool = True
     """Before a campaign a node asks whether it could win, without raising its term (dissertation
     9.6)."""
+    stall_timeout_ms: int = STALL_TIMEOUT_MS
+    """A node whose disk has not answered for this long raises the alarm `disk_stalled`, is not
+    ready, and transfers its leadership to a voter whose disk works.
+    """
     max_payload_entries: int = 300
     """The most entries in one append request."""
     max_payload_bytes: int = 1024 * 1024
@@ -175,6 +180,7 @@ _LEAST: Final[Mapping[str, int]] = {
     "election_timeout_max_ms": 1,
     "heartbeat_interval_ms": 1,
     "heartbeat_min_interval_ms": 0,
+    "stall_timeout_ms": 1,
     "max_payload_entries": 1,
     "max_payload_bytes": 1,
     "max_inflight_requests": 1,

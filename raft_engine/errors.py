@@ -60,6 +60,9 @@ import errno
 from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
+_READ_ERRORS = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
+_PASSING_IN_SQLITE = (*_READ_ERRORS, "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "SQLITE_IOERR_WRITE")
+
 
 class RaftError(Exception):
     """The base class of the engine's exceptions."""
@@ -355,12 +358,15 @@ class StorageFailed(Fatal):
     Attributes:
         message: What failed.
         hint: What to do about it, or "".
+        may_pass: Whether a node of `open_raft` or `serve` starts its engine again by itself. That is so
+            after a full disk and after a failed read or write, but never after a failed sync.
     """
 
-    def __init__(self, *args: object, error_name: str | None = None, hint: str = "") -> None:
+    def __init__(self, *args: object, error_name: str | None = None, hint: str = "", may_pass: bool = False) -> None:
         super().__init__(*((f"{args[0]}; hint: {hint}",) if hint else args))
         self.message, self.hint = str(args[0] if hint else self), hint
         self._error_name = error_name
+        self.may_pass = may_pass or error_name in _PASSING_IN_SQLITE
 
     def __reduce__(self) -> tuple[object, ...]:
         """Keep `error_name`, as the cause is not pickled."""
@@ -448,6 +454,11 @@ class ExpectationFailed(StorageError):
 
 class Damaged(StorageError):
     """Stored data is missing or corrupt."""
+
+
+def is_unreadable(error: BaseException) -> bool:
+    """Return whether an error says that a state machine's data is altered, or that the disk did not return it."""
+    return isinstance(error, Damaged) or (isinstance(error, StorageFailed) and error.error_name in _READ_ERRORS)
 
 
 class TransportError(RaftError):

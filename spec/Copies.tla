@@ -4,7 +4,7 @@
    The copy may lack votes and entries that the voter promised after it was
    taken.  Until the node has confirmed them with the others it is muted: it
    takes part in nothing.  This module is the rule for copied directories in
-   docs/decisions/0017-which-process-counts.md; `Without` takes out one of its
+   docs/internals/design.md; `Without` takes out one of its
    conditions.
 
    An answer here is one to a claim: who gives it refuses the original from then

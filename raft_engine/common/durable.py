@@ -99,5 +99,6 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
             os.fchown(descriptor, owner, group)
     with suppress(OSError):  # most files have no access control list, and some file systems have no modes
         os.fchmod(descriptor, stat.S_IMODE(old.st_mode) & 0o777)
-        os.setxattr(descriptor, _ACCESS_LIST, os.getxattr(target, _ACCESS_LIST))
+        if hasattr(os, "setxattr"):  # only Linux has it
+            os.setxattr(descriptor, _ACCESS_LIST, os.getxattr(target, _ACCESS_LIST))
     return os.fstat(descriptor).st_uid == old.st_uid

@@ -6,6 +6,8 @@ from typing import Final
 
 LAG_MAX: Final = 5000
 """The number of entries that a healthy node may lag behind: `replication_lag_threshold` of openraft."""
+STALL_TIMEOUT_MS: Final = 3000
+"""The default of the setting `stall_timeout_ms`. raftctl applies it to leaders that have no such setting."""
 QUORUM_SILENT_MS_MAX: Final = 2000.0
 """A leader that has not heard from a quorum for this long may have been deposed. The limit is far above any common election
 timeout.

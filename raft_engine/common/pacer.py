@@ -5,6 +5,13 @@ while no engine of this process serves clients, for example on an idle node, dur
 a program without an engine. Otherwise the work pauses after each step. The pauses grow while the
 engines report delays, and shrink while they report none. Source: CockroachDB paces its backups by
 the measured delay of its scheduler.
+
+A delay is a timer or a sync of the log that is more than 4 ms late. Stale reads bypass the engine,
+so the pacer does not see them.
+
+If there has been no report for 50 ms, the work does not pause. Otherwise each step is followed by a
+pause of 0.25 to 9 times the step's duration. Each report of a late timer or sync doubles that
+factor, and each report without such a delay reduces the factor by a tenth.
 """
 
 from __future__ import annotations

@@ -42,11 +42,16 @@ class ProgressBar:
 
             console = Console(stderr=True, no_color=not self._color, highlight=False)
             bar = BarColumn(bar_width=16, complete_style="green", finished_style="green")
-            text = TextColumn("{task.description}", table_column=Column(ratio=1, no_wrap=True))
+            room = max(1, console.width - 32)  # an echoed ^C must fit behind the text, or the wrong line is erased
+            text = TextColumn("{task.description}", table_column=Column(max_width=room, no_wrap=True))
             columns = (TextColumn(" " * 5), bar, TextColumn("{task.completed:>3.0f} %"), text)
-            self._bar = Progress(*columns, console=console, transient=True, expand=True)
-            self._bar.start()
+            self._bar = Progress(*columns, console=console, transient=True)
             self._bar.add_task(self._title)
+            try:
+                self._bar.start()
+            except KeyboardInterrupt:  # `__exit__` is not called then
+                self._bar.stop()
+                raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:

@@ -3,7 +3,7 @@
 When n - q + 1 voters other than the excluded nodes hold an entry of this leader's term, every later
 leader has this entry and all before it, even if the excluded nodes lose everything they stored
 (quorum q of n voters).
-Source: docs/decisions/0008-rejoin-keeps-the-vote.md; spec/RejoinKept.tla.
+Source: docs/internals/design.md; spec/RejoinKept.tla.
 """
 
 from __future__ import annotations

@@ -1,10 +1,51 @@
-"""Decide whether a node on a copied data directory may participate: docs/decisions, 17.
+"""Decide whether a node on a copied data directory may participate: docs/internals/design.md.
 
 The copy may lack votes that were granted and entries that were acknowledged after the copy was
 taken. A candidate that got such a vote has been in that term; an entry that such an acknowledgement
 helped to commit is held by another voter. So after its start the node asks all other voters in one
 round. When their answers suffice, it asks once more and claims its place. Only the answers to this
 second round count. The model is spec/Copies.tla.
+
+The answers are sufficient when all of the following hold in one round of questions:
+
+- All current voters have answered. These are the voters of the newest configuration that any answer
+  reports as committed, and the voters of every later configuration.
+- If one of those voters follows a leader, or has voted for a candidate in its current term, that
+  leader or candidate has answered too. This matters because a removed leader may still lead.
+- Each answering node has dialed the asking node's configured address and reached the asking process
+  there. So the answering node no longer counts any earlier process of the asking node.
+- If the last run stopped cleanly, the directory counts as moved. In that case, no answering node
+  may itself be on a copy that was taken from a running node.
+- If the last run did not stop cleanly, the copy may have been taken from a running node. In that
+  case, no answering node may itself be on a copy of any kind, and all answering nodes must be in
+  the same term.
+
+The node does not wait for the voters of earlier configurations, which may be gone for good.
+Whatever was committed under those configurations is held by the voters of the configuration that
+followed them. The node also does not wait for its own earlier incarnations, which it is replacing.
+
+With sufficient answers, the node asks once more and *claims its place*. Before a voter answers a
+claim, it durably records that the copy has superseded the original directory. The node uses only
+the answers to the claim, not the answers from earlier rounds. Learners are notified too, because
+they may become voters.
+
+The node then takes the highest term among the answers, and treats its vote in that term as used. It
+recovers up to the highest log end among the answers, as after a planned wipe. Meanwhile it votes only for candidates that hold that
+entry. The node neither campaigns nor serves reads until its own log holds either that entry or a
+committed entry of a later term.
+
+There are three special cases:
+
+- An answering node that is itself recovering reports the entry that it is recovering up to as the
+  end of its log.
+- A node that was the only voter waits three seconds for other members to connect. If none does, it
+  continues alone.
+- If some voter can never answer again, an operator decides with
+  `raft-engine accept-copy DIRECTORY`.
+
+The original is also refused if the copy was stopped after its claim but before it first
+participated, because the voters cannot tell whether the copy has participated. This refusal costs
+availability, but loses no data.
 """
 
 from __future__ import annotations

@@ -61,7 +61,11 @@ def why_not_campaign(state: RaftState) -> Refusal | None:
     """Return why this node must not campaign, or None."""
     me = state.me.node_id
     if state.is_blank:
-        return Refusal(RefusalCode.BLANK, f"node {me} belongs to no cluster yet", hint="initialise the cluster first")
+        return Refusal(
+            RefusalCode.BLANK,
+            f"node {me} belongs to no cluster yet",
+            hint="rejoin the node if it was a member; otherwise initialise the cluster",
+        )
     if state.me in state.excluded:
         return Refusal(RefusalCode.RECOVERING, f"node {me} is excluded: {state.excluded[state.me]}", state.known_leader)
     if state.recovery is not None:
@@ -69,6 +73,8 @@ def why_not_campaign(state: RaftState) -> Refusal | None:
         return Refusal(
             RefusalCode.RECOVERING, f"node {me} is recovering until its log holds entry {until.index}", state.known_leader
         )
+    if state.log_waited_ms >= state.config.stall_timeout_ms:
+        return Refusal(RefusalCode.RECOVERING, state.stall, state.known_leader)
     if not any(stored.membership.is_voter(state.me) for stored in state.memberships):
         return Refusal(RefusalCode.NOT_VOTER, f"node {me} is not among the {state.members_in_words()}", state.known_leader)
     return None

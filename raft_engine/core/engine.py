@@ -37,6 +37,7 @@ from raft_engine.core import (
     self_exclusion,
     snapshot_sending,
     snapshotting,
+    stalling,
     ticking,
 )
 from raft_engine.core.commands import Command, InstallSnapshot, SendMessage
@@ -47,6 +48,7 @@ from raft_engine.core.events import (
     ClientWritesRequested,
     CopyConfirmed,
     DamageChanged,
+    DiskWaited,
     ElectRequested,
     Event,
     Excluded,
@@ -243,6 +245,8 @@ class Engine:
             state.update_fitness()
         elif isinstance(event, DamageChanged):
             damage.on_damage_changed(state, event.damage, now, out)
+        elif isinstance(event, DiskWaited):
+            stalling.on_waited(state, event.what, event.waited_ms, now, out)
         elif isinstance(event, ShutdownRequested):
             self._shut_down(event.reason)
         else:

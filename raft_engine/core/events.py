@@ -139,6 +139,13 @@ class SnapshotSendFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
+class DiskWaited(msgspec.Struct, frozen=True):
+    """A thread is waiting for the file or directory `what`. The event is repeated at every tick."""
+
+    what: str
+    waited_ms: Millis
+
+
 class DamageChanged(msgspec.Struct, frozen=True):
     """The state machine is known to be damaged, or is intact again if `damage` is None."""
 
@@ -327,6 +334,7 @@ LocalEvent = (
     | SnapshotOpened
     | SnapshotSendFailed
     | DamageChanged
+    | DiskWaited
     | ClientWritesRequested
     | WriteRequested
     | ReadsRequested

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 
+from raft_engine.common.entry_waits import EntryWaits
 from raft_engine.core.events import ClientWrite
-from raft_engine.core.progress import Progress
+from raft_engine.core.progress import NEVER, Progress
 from raft_engine.types.ids import Millis, NodeId, PeerId, Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
@@ -106,12 +107,17 @@ class LeaderState:
     """
     has_no_successor: bool = False
     """This leader is damaged, and no fitter voter is ready to take over."""
+    probe_index: int = 0
+    """The entry with which this stalled leader has last tested the other disks, at `probed_at`."""
+    probed_at: Millis = NEVER
     removed_at: Millis | None = None
     """When this leader first found that a committed configuration has removed it as a voter."""
     held_writes: list[ClientWrite] = field(default_factory=list)
     unapplied: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, bytes) of each appended batch that is not applied here."""
     unapplied_bytes: int = 0
+    waits: EntryWaits = field(default_factory=EntryWaits)
+    next_sample: Millis = 0.0
 
     def find_settled(self, membership: Membership, me: PeerId) -> bool:
         """Return whether `me` is a voter of a single voter set, there are no learners, and no node

@@ -13,7 +13,7 @@ Rules:
    Its new acknowledgements count.
 5. A leader excludes a target that lacks acknowledged entries until an operator allows the loss
    (`Progress.counts`).
-Source: docs/decisions (8, 9, 17); incarnations and crash vectors as in Viewstamped Replication
+Source: docs/internals/design.md; incarnations and crash vectors as in Viewstamped Replication
 Revisited, 4.3.
 """
 

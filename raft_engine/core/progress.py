@@ -80,6 +80,8 @@ class Progress:
     is_spare: bool = False
     """Whether the quorum was reached without the target's last acknowledgement."""
     replaced_by: str = ""
+    is_only_replaced: bool = False
+    """Whether the target is fenced only because another incarnation answered in its place."""
     rolled_back: str = ""
     """Why the process that answers for this node must not count."""
     snapshot: SnapshotMeta | None = None
@@ -158,6 +160,7 @@ class Progress:
 
     def _enter(self, mode: Mode) -> None:
         self.mode = mode
+        self.is_only_replaced = False
         self.is_spare = False
         self.inflight.clear()
         self.snapshot = None

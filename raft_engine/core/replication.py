@@ -317,7 +317,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         if is_news:
             progress.is_spare = _is_spare(leader, progress)
         if progress.snapshot is not None:
-            _notice_installed(state, progress, progress.snapshot, out)
+            _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
     else:
         _on_conflict(state, progress, response, now, out)
     send(state, leader, progress, now, out)
@@ -345,14 +345,19 @@ def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> st
     )
 
 
-def _notice_installed(state: RaftState, progress: Progress, meta: SnapshotMeta, out: Outbox) -> None:
-    """End the transfer of a snapshot if the target holds all entries of the snapshot. In that case,
-    the answer that reported the installation was lost (etcd `maybeUpdate`).
+def _end_needless_transfer(state: RaftState, progress: Progress, meta: SnapshotMeta, last: LogId, out: Outbox) -> None:
+    """End the transfer of a snapshot that the target, whose log ends at `last`, no longer needs.
+
+    Either the answer that reported the installation was lost (etcd `maybeUpdate`), or the target
+    has returned with a log that this node's log continues. Any other transfer resumes after a
+    reconnection.
     """
     if progress.matching >= meta.last_log_id.index:
         out.report("snapshot_transfer_finished", f"{meta.last_log_id}", progress.peer.node_id)
         progress.probe(state.next_session(), progress.matching + 1)
         progress.accept(progress.matching)
+    elif last.index >= state.purge_upto.index and state.log.has(last):
+        progress.probe(state.next_session(), last.index + 1)
 
 
 def note_contact(leader: LeaderState, progress: Progress, round_: int, now: Millis) -> None:
@@ -417,6 +422,8 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     progress.connected = True
     progress.failure = ""
     progress.replaced_by = progress.rolled_back = ""
+    if progress.is_only_replaced:  # this incarnation was merely away; its log is still checked against `promised`
+        progress.probe(state.next_session(), progress.promised + 1 if progress.promised else progress.next)
     progress.awaits_answer = True
     restart(state, leader, progress, now, out)
     _send_heartbeat(state, leader, progress, out)
@@ -450,7 +457,9 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not progress.is_armed(now):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
+    is_only_replaced = progress.counts or progress.is_only_replaced
     progress.quarantine(state.next_session())
+    progress.is_only_replaced = is_only_replaced
 
 
 def on_peer_rolled_back(state: RaftState, event: PeerRolledBack, now: Millis, out: Outbox) -> None:

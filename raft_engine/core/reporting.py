@@ -5,6 +5,7 @@ Source: openraft `metrics/`; contract of the management endpoint.
 
 from __future__ import annotations
 
+from raft_engine.common.entry_waits import own_position, stalled_members
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
@@ -25,6 +26,7 @@ _STATES = {
 def metrics(state: RaftState, now: Millis) -> RaftMetrics:
     """Return a consistent snapshot of the metrics as of `now`."""
     leader, damaged = state.leader, state.why_out_of_service()
+    waiting_ms = {} if leader is None else leader.waits.waiting_ms(positions(state, leader), now)
     return RaftMetrics(
         me=state.me,
         state=state.server_state(),
@@ -44,10 +46,20 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         transfer_to=leader.transfer.to.node_id if leader is not None and leader.transfer is not None else None,
         last_quorum_acked_ms_ago=_quorum_age(leader, now),
         replication=None if leader is None else _replication(state, leader, now),
+        waiting_ms=waiting_ms,
+        stalled_members=stalled_members(waiting_ms, state.config.stall_timeout_ms, state.me.node_id, serves=damaged is None),
         alarms=tuple(_alarms(state, now)),
         runtime_flags=state.flags,
         out_of_service="" if damaged is None else damaged.detail,
     )
+
+
+def positions(state: RaftState, leader: LeaderState) -> dict[int, int]:
+    """Return for each member the last entry that does not wait for it."""
+    found: dict[int, int] = {state.me.node_id: own_position(state.flushed, state.committed, state.applied.index)}
+    for peer, progress in leader.progress.items():  # a node has two incarnations while one replaces the other
+        found[peer.node_id] = max(found.get(peer.node_id, 0), progress.matching)
+    return found
 
 
 def _quorum_age(leader: LeaderState | None, now: Millis) -> Millis | None:
@@ -86,6 +98,9 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     if state.recovery is not None:
         detail = f"until the log holds entry {state.recovery.until.index}: {state.recovery.reason}"
         alarms.append(Alarm("recovering", detail, node=state.me.node_id))
+    if state.stall:
+        hint = "check the disk and the kernel log of this machine; the node returns by itself when the disk answers"
+        alarms.append(Alarm("disk_stalled", state.stall, hint, state.me.node_id))
     if state.is_removed or _has_removed_itself(state):
         source = "according to the other voters" if state.is_removed else "while it led"
         detail = f"node {state.me.node_id} was removed from the cluster, {source}"
@@ -124,14 +139,15 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
     """
     node_id = progress.peer.node_id
     is_voter = state.membership.is_voter(progress.peer)
-    admit = (
-        ("raftctl rejoin-node", str(node_id), "--blank") if is_voter else ("raftctl allow-next-revert --to", str(node_id))
-    )
+    admit = ("raftctl rejoin-node", str(node_id)) if is_voter else ("raftctl trigger allow-next-revert --to", str(node_id))
     hint = Hint(run("", *admit))
     if progress.replaced_by:
         detail = f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
     else:
         lost = f"lost entries up to {progress.promised} that it had acknowledged"
         detail = f"node {node_id} {progress.rolled_back or lost}"
-        hint = Hint(f"stop node {node_id}, move its data directory away, start it with an empty one", run("then", *admit))
+        hint = Hint(
+            f"stop node {node_id}, move its data directory away, start it with an empty one",
+            run("then", *admit),
+        )
     return Alarm("node_reverted", f"{detail}; it is fenced and counts for no quorum", hint, node_id)

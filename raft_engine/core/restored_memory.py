@@ -4,7 +4,7 @@ A process knows the last entry up to which it led a term. If another node holds 
 this node proposed in that term, this node's memory was restored meanwhile. This node then lacks
 entries, and may have written other entries with the same indexes. A leader detects this at the
 first answer of a follower (`replication`). A former leader detects it when it first sees such a
-later entry of its own. The rule is number 6 in docs/decisions, 17.
+later entry of its own. This is rule 6 under "Copied directories" in docs/internals/design.md.
 """
 
 from __future__ import annotations

@@ -180,8 +180,15 @@ class RaftState:
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
     damage: Damage | None = None
     """What is wrong with the state machine. The rules are in `damage`."""
+    stall: str = ""
+    """How the disk is stalled, or "" if it is not. The rules are in `stalling`."""
+    stalled_at: Millis | None = None
+    """When a wait has last begun or prolonged a stall, or None if that was long ago."""
+    log_waited_ms: Millis = 0.0
+    """For how long writes have been pending while `flushed_io` has stayed at `flushed_io_at_tick`."""
+    flushed_io_at_tick: int = 0
     fitness: int = 0
-    """The `Fitness` that follows from `damage` and `flags`. It is stored because every reply to the leader contains it."""
+    """The `Fitness` that follows from damage, stalls and `flags`. It is stored because every reply contains it."""
     leader: LeaderState | None = None
     candidate: CandidateState | None = None
     known_leader: NodeId | None = None
@@ -328,9 +335,10 @@ class RaftState:
         return low + (high - low) * self.random() + (0 if self.damage is None else high)
 
     def update_fitness(self) -> None:
-        """Set `fitness` after a change of `damage` or `flags`."""
-        undamaged = Fitness.FIT if self.flags.enable_elect else Fitness.DRAINED
-        self.fitness = int(undamaged if self.damage is None else self.damage.fitness)
+        """Set `fitness` after a change of `damage`, `flags` or the stall."""
+        undamaged = Fitness.FIT if self.flags.enable_elect and self.stalled_at is None else Fitness.DRAINED
+        unstalled = undamaged if self.damage is None else self.damage.fitness
+        self.fitness = int(Fitness.STALLED if self.stall else unstalled)
 
     def why_out_of_service(self) -> Refusal | None:
         """Return the refusal of a node that must not answer from its state machine, or None."""

@@ -18,16 +18,20 @@ from raft_engine.core import (
     purging,
     reading,
     snapshotting,
+    stalling,
 )
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import Mode
 from raft_engine.core.replication import quorum_silence, restart, start_round
+from raft_engine.core.reporting import positions
 from raft_engine.core.state import RaftState
 from raft_engine.core.voting import step_down
 from raft_engine.types.ids import Millis
 from raft_engine.types.outcomes import TriggerOutcome
 
+SAMPLES_PER_STALL = 16
+"""How often the leader samples the progress of the members within `stall_timeout_ms`."""
 QUORUM_SILENCE_FACTOR = 2
 """A leader without answers from a quorum refuses writes after one longest election timeout, and
 steps down after this many such timeouts. Otherwise followers might still receive its heartbeats,
@@ -38,7 +42,9 @@ and not elect another leader.
 def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
     """Execute every action that is due."""
     late = max(0.0, now - state.ticked_at - 2 * state.config.tick_interval_ms)
+    stalling.on_time(state, now, out)
     _after_suspension(state, now)
+    _sample_progress(state, state.leader, now)
     if state.flags.enable_tick:
         if state.leader is not None:
             _lead(state, state.leader, now, late, out)
@@ -64,6 +70,12 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
         snapshotting.for_small_cluster(state, now, out)
     reading.expire(state, now, out)
     expire_election(state, now, out)
+
+
+def _sample_progress(state: RaftState, leader: LeaderState | None, now: Millis) -> None:
+    if leader is not None and now >= leader.next_sample:
+        leader.next_sample = now + state.config.stall_timeout_ms / SAMPLES_PER_STALL
+        leader.waits.sample(positions(state, leader), state.log.last.index, now)
 
 
 def _after_suspension(state: RaftState, now: Millis) -> None:

@@ -3,7 +3,7 @@
 Blank nodes do not vote and incarnations are random, so one node has to collect the first
 configuration. This initiator queries every initial member, has all members prepare, and then starts
 them. The attempt ends if a node already belongs to a started cluster. These messages go between
-raft addresses, before any engine runs. Source: docs/decisions/0009-incarnations-and-bootstrap.md.
+raft addresses, before any engine runs. Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ BootstrapRequest = BootstrapQuery | BootstrapPrepare | BootstrapStart | Bootstra
 
 
 class Recollection(msgspec.Struct, frozen=True):
-    """What a node reports to a voter that runs on a copied data directory (decision 17).
+    """What a node reports to a voter that runs on a copied data directory (docs/internals/design.md).
 
     Such a voter, the asker, may have lost votes and entries.
 
@@ -101,3 +101,5 @@ class BootstrapReply(msgspec.Struct, frozen=True):
     error: str = ""
     recollection: Recollection | None = None
     """Present if the request has an `asker` and the engine runs."""
+    machine_kind: str = ""
+    """The kind of the node's state machine, as in the handshake between peers."""

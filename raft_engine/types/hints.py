@@ -5,8 +5,8 @@ each command, and checks the command against its rules. So a hint that has sever
 command is a `Hint`. A `Hint` is also a string, because `hint` is a string in every public class and
 in the HTTP API.
 
-    Hint("stop this node", run("then", "raftctl rejoin-node", 3, "--blank"))
-    == "stop this node; then: raftctl rejoin-node 3 --blank"
+    Hint("stop this node", run("then", "raftctl rejoin-node", 3))
+    == "stop this node; then: raftctl rejoin-node 3"
 """
 
 from __future__ import annotations

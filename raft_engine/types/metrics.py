@@ -136,6 +136,10 @@ class RaftMetrics(msgspec.Struct, frozen=True):
         out_of_service: Why the node serves no reads or writes although it runs, or "". Its state
             machine is damaged, or is not verified yet.
         snapshot_is_point: Whether the newest snapshot is a point, which has no copy of the data.
+        waiting_ms: On the leader, how long the oldest entry that each member has not stored has
+            waited. For the leader itself, a committed entry waits until it is applied.
+        stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
+            the leader itself while it is out of service.
     """
 
     me: PeerId
@@ -161,6 +165,8 @@ class RaftMetrics(msgspec.Struct, frozen=True):
     fatal: str | None = None
     out_of_service: str = ""
     snapshot_is_point: bool = False
+    waiting_ms: dict[int, Millis] = {}
+    stalled_members: tuple[int, ...] = ()
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.core.commands import AppendEntries, BuildSnapshot, SendMessage, SendSnapshotChunk
+from raft_engine.core.commands import AppendEntries, BuildSnapshot, SendSnapshotChunk
 from raft_engine.core.events import (
     DamageChanged,
     MembershipChangeRequested,
@@ -17,43 +17,19 @@ from raft_engine.core.events import (
 )
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.ids import NOBODY
-from raft_engine.types.log_id import BEFORE_LOG
-from raft_engine.types.messages import AppendResponse, TransferRequest, TransferResponse, VoteRequest
+from raft_engine.types.messages import TransferResponse, VoteRequest
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import ReadOutcome, RefusalCode
-from tests.core.builder import Node, append, ask, at, code_of, elected, entry, leader, leads, outcomes, peer, sent
+from tests.core.builder import append, ask, at, code_of, elected, entry, leader, leads, outcomes, peer, sent
+from tests.core.successors import asked, follower, report
 
 
 def damage(node, fitness=Fitness.DAMAGED):
     return node.do(DamageChanged(Damage(fitness, "a row is altered")))
 
 
-def report(node, target, fitness=Fitness.FIT):
-    """The target holds every entry, and has this fitness."""
-    mine, last = node.state.leader, node.state.log.last
-    node.target(target).sent_upto = last.index
-    return node.hear(
-        target,
-        AppendResponse(mine.vote, node.target(target).session, False, mine.round, True, last, BEFORE_LOG, last, fitness),
-    )
-
-
-def asked(commands):
-    """Return the nodes that are asked to take over."""
-    return [
-        one.target.node_id for one in commands if isinstance(one, SendMessage) and isinstance(one.message, TransferRequest)
-    ]
-
-
 def read(node, *, lease=False):
     return node.do(ReadsRequested([node.ticket()], lease, 1000.0))
-
-
-def follower():
-    node = Node()
-    node.hear(2, append(leads(1), at(0, 1)))
-    node.flush()
-    return node
 
 
 def led_with(second, third):

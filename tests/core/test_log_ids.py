@@ -128,6 +128,7 @@ def test_it_shows_itself_for_people():
     assert "LogIdList(purged -, last T2-N2.2, 2 runs)" == repr(listed(1, 2))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(1, 5), min_size=1, max_size=30).map(sorted),
     st.lists(st.tuples(st.sampled_from(["truncate", "purge", "extend"]), st.integers(0, 40)), max_size=12),

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 from tests.core.builder import Node, address, leader, members, outcomes, peer
 from tests.properties import examples
+
+pytestmark = pytest.mark.slow
 
 VOTERS, LEARNERS, STRANGERS = {1, 2, 3}, {4, 5}, {6, 7}
 IDS = sorted(VOTERS | LEARNERS | STRANGERS)

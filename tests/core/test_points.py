@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from raft_engine.core.commands import BuildSnapshot, SendSnapshotChunk
 from raft_engine.core.events import PeerConnected, PeerLost, SnapshotBuilt, SnapshotOpened
@@ -102,6 +103,7 @@ def test_a_cluster_that_has_shrunk_builds_its_full_snapshot_at_once():
     assert BuildSnapshot() not in node.tick(10)
 
 
+@pytest.mark.slow
 def test_a_restored_node_waits_a_moment_for_learners():
     alone, growing = with_a_large_point(members(1)), with_a_large_point(members(1), membership=members(1, learners=[2]))
     assert BuildSnapshot() not in alone.tick(100) + growing.tick(2 * GROWTH_WAIT_MS)

@@ -651,7 +651,7 @@ def test_d10_2_1_entries_are_sent_without_waiting_for_the_answer_to_those_before
 
 def test_beyond_a_refused_candidate_does_not_move_anybody_to_its_term():
     """The paper adopts any later term it sees. A node that cannot win would depose a leader that
-    works (decision 5).
+    works (docs/internals/design.md).
     """
     node = leader()
     (answer,) = votes(node.hear(3, ask(9, at(0, 1))))
@@ -660,7 +660,7 @@ def test_beyond_a_refused_candidate_does_not_move_anybody_to_its_term():
 
 def test_beyond_a_blank_server_does_not_vote():
     """The paper's servers never lose what they stored. Here one that did must not vote a second
-    time (decision 8).
+    time (docs/internals/design.md).
     """
     (answer,) = votes(Node(membership=EMPTY_MEMBERSHIP).hear(2, ask(9, at(9, 9))))
     assert (False, "mute") == (answer.granted, answer.reason)

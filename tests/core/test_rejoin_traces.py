@@ -20,6 +20,7 @@ def test_with_every_rule_nothing_is_lost(name):
     TRACES[name]()
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(12)
 @puts_a_bug_into_the_source
 @pytest.mark.parametrize("guard", STORIES_OF_LOSS, ids=lambda guard: guard.name)

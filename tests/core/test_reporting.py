@@ -82,7 +82,7 @@ def test_a_blank_return_raises_an_alarm_that_says_what_to_type():
     node.do(PeerReplaced(peer(3), Incarnation("f" * 32)))
     (alarm,) = seen(node).alarms
     assert ("node_reverted", 3) == (alarm.code, alarm.node)
-    assert "raftctl rejoin-node 3 --blank" == alarm.hint
+    assert "raftctl rejoin-node 3" == alarm.hint
 
 
 def test_a_return_with_less_raises_an_alarm_that_says_how_to_begin_afresh():
@@ -90,7 +90,7 @@ def test_a_return_with_less_raises_an_alarm_that_says_how_to_begin_afresh():
     node.do(PeerRolledBack(peer(3), "runs on an older copy"))
     (alarm,) = seen(node).alarms
     assert alarm.hint.startswith("stop node 3, move its data directory away, start it with an empty one")
-    assert alarm.hint_steps[-1].command == ("raftctl", "rejoin-node", "3", "--blank")
+    assert alarm.hint_steps[-1].command == ("raftctl", "rejoin-node", "3")
 
 
 def test_a_leader_without_a_quorum_raises_an_alarm():

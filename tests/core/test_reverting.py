@@ -293,6 +293,24 @@ def test_a_node_that_comes_back_on_its_own_disk_is_fenced_until_it_is_allowed():
     assert Mode.PROBE is node.target(3).mode
 
 
+def test_a_node_that_returns_after_an_empty_start_counts_unless_it_lacks_entries():
+    node = leader()
+    for incarnation in "ef":
+        node.do(PeerReplaced(peer(3), Incarnation(incarnation * 32)))
+    node.do(PeerConnected(peer(3)))
+    assert (Mode.PROBE, 2) == (node.target(3).mode, node.target(3).promised)
+    node.lacks(3, prev=2, check=True)
+    node.do(PeerConnected(peer(3)))
+    assert Mode.REVERTED is node.target(3).mode
+
+
+def test_an_empty_start_does_not_lift_the_fence_of_an_older_copy():
+    node = rolled_back(leader())
+    node.do(PeerReplaced(peer(3), Incarnation("f" * 32)))
+    node.do(PeerConnected(peer(3)))
+    assert Mode.REVERTED is node.target(3).mode
+
+
 def test_a_follower_fences_no_node():
     node = Node()
     assert [] == node.handle(PeerRolledBack(peer(3), "runs on an older copy"))

@@ -2,6 +2,29 @@
 
 Goal: a change of the protocol shows as a difference in a text that people can judge.
 Method: run the file's commands against real cores and compare word for word.
+
+**Port a test from etcd**
+
+1. Write `nodes N` with its settings. If the etcd test gives its nodes a log, use `nodes N stopped`,
+   `given …` and `restart`. Remember that entry 1 is the configuration here.
+2. Write the steps without output. etcd's `process-ready` has no counterpart: a node acts at once,
+   unless its `disk` or `machine` is slow.
+3. Run `--rewrite` and compare every line with the original. Each difference is either a bug or a design
+   decision. Explain a design decision in a comment.
+
+etcd's commands have these counterparts:
+
+- `add-nodes`, `raft-log`, `status`, `raft-state` → `nodes`, `log`, `status`, `members`.
+- `campaign`, `tick-heartbeat`, `tick-election`, `set-randomized-election-timeout` → `campaign`,
+  `advance 50 N`, `advance 300 N`, `advance` by the time that you need.
+- `stabilize`, `deliver-msgs`, `deliver-msgs drop=`, `process-ready` → `settle`, `deliver`, `drop`,
+  nothing.
+- `process-append-thread`, `process-apply-thread` → `flush`, `apply` (after `disk slow`, `machine
+  slow`).
+- `propose`, `propose-conf-change`, `transfer-leadership`, read index → `propose`, `learner` / `voters`
+  / `unlearn`, `transfer`, `read`.
+- `compact`, `send-snapshot`, `report-unreachable`, `forget-leader` → `snapshot` then `purge`, automatic
+  after a purge, `lose`, `forget` (the node still observes the leader's lease).
 """
 
 from __future__ import annotations
@@ -22,6 +45,7 @@ HERE = Path(__file__).parent
 FILES = sorted((HERE / "scenarios").glob("*/*.txt"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.parent.name}/{path.stem}")
 def test_what_happens_is_what_the_file_says(path: Path):
     assert difference(path) == ""
@@ -42,16 +66,14 @@ def test_every_scenario_begins_with_what_it_shows():
 PAGE = (HERE.parents[1] / "docs" / "internals" / "scenarios.md").read_text()
 
 
-def test_the_page_has_every_word_with_its_usage_and_its_meaning():
-    rows = [f"| `{use.replace('|', chr(92) + '|')}` | {meaning} |" for use, meaning in usages()]
-    table = PAGE.partition("## Words\n\n| word | what it does |\n|---|---|\n")[2].partition("\n\n")[0]
-    assert rows == table.splitlines()
+def test_the_page_names_every_word():
+    named = PAGE.partition("## Words\n\n")[2].partition("\n\n")[0]
+    assert re.findall(r"`(\w+)`", named) == list(WORDS)
 
 
-def test_the_page_ports_only_to_words_that_there_are():
-    table = PAGE.partition("| etcd | here |\n|---|---|\n")[2]
-    here = [word for row in table.splitlines() for word in re.findall(r"`(\w+)[^`]*`", row.split("|")[2])]
-    assert [] == [word for word in here if word not in WORDS]
+def test_the_command_explains_every_word(capsys):
+    assert main(["--words"]) == 0
+    assert re.findall(r"^(\w+).*\n    \S", capsys.readouterr().out, re.MULTILINE) == list(WORDS)
 
 
 def test_a_scenario_that_says_something_else_fails_with_the_difference(tmp_path: Path):
@@ -105,6 +127,7 @@ def test_a_mistake_in_a_file_is_named_with_its_line(text: str, says: str):
         replay(text)
 
 
+@pytest.mark.slow
 def test_the_command_says_in_which_file_a_mistake_is(tmp_path: Path):
     path = tmp_path / "typo.txt"
     path.write_text("nodes 1\n----\nok\n\nstatsu\n----\n")
@@ -114,6 +137,7 @@ def test_the_command_says_in_which_file_a_mistake_is(tmp_path: Path):
     assert "missing.txt: " in ran.stdout
 
 
+@pytest.mark.slow
 def test_the_command_compares_and_records_anywhere(tmp_path: Path):
     (tmp_path / "mine.txt").write_text("# mine\nnodes 1\n----\n\nstatus\n----\n")
     assert [1, 0, 0] == [
@@ -121,6 +145,7 @@ def test_the_command_compares_and_records_anywhere(tmp_path: Path):
     ]
 
 
+@pytest.mark.slow
 def test_the_command_lists_the_words(tmp_path: Path):
     listed = _command(tmp_path, "--words").stdout
     assert [] == [use for use, _ in usages() if use not in listed]

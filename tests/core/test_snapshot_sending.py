@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raft_engine.core.commands import SendSnapshotChunk
 from raft_engine.core.events import PeerConnected, PeerLost, SnapshotSendFailed
 from raft_engine.core.progress import Mode
-from raft_engine.types.messages import SnapshotChunkResponse
+from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.messages import AppendResponse, SnapshotChunkResponse
 from tests.core.builder import Node, at, leader, leads, peer, ranges
 
 
@@ -98,3 +101,12 @@ def test_a_chunk_that_is_not_answered_is_sent_anew():
     assert [] == offsets(node.tick())
     node.now += 1
     assert [0] == offsets(node.tick())
+
+
+@pytest.mark.parametrize(("last", "sent"), [(at(1, 2, node=1), [(3, 2, 3)]), (at(0, 1), []), (at(0, 2), [])])
+def test_a_target_that_returns_with_enough_of_the_log_gets_entries(last, sent):
+    node = shipping()
+    node.do(PeerConnected(peer(3)))
+    vote, session = node.state.leader.vote, node.target(3).session
+    assert sent == ranges(node.hear(3, AppendResponse(vote, session, True, 1, True, BEFORE_LOG, BEFORE_LOG, last)))
+    assert (node.target(3).mode is Mode.SNAPSHOT) == (not sent)

@@ -1,0 +1,54 @@
+"""Measures how long the leader's entries have waited for each member, and decides which members are stalled.
+
+The measurement needs only samples of the indexes, so a write pays nothing for it. The leader takes the
+samples on its ticks. raftctl takes them from its polls if the leader reports no result. A wait counts from
+the first sample that saw the entry, so it is never overstated.
+
+An entry waits from its append, not from its commit. Otherwise a majority that stores nothing would look
+healthy, because nothing would be committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+_SPACING: Final = 1 / 16
+"""The least time between two samples of a member, as a share of its wait. A member that is away for a year
+therefore costs only a few hundred samples.
+"""
+
+
+def own_position(stored: int, committed: int, applied: int) -> int:
+    """Return the last entry that does not wait for the leader itself, which must store and apply a write to answer it."""
+    return applied if applied < committed else stored
+
+
+class EntryWaits:
+    """The waits under one leader. `positions` maps each member to the last entry that it has stored."""
+
+    def __init__(self) -> None:
+        self._lacking: dict[int, list[tuple[int, float]]] = {}
+        """The index and the time of the samples that each member has not reached, oldest first."""
+
+    def sample(self, positions: Mapping[int, int], last: int, now_ms: float) -> None:
+        """Record that the leader's log ends at `last`."""
+        self._lacking = {node: self._after(node, index) for node, index in positions.items() if index < last}
+        for samples in self._lacking.values():
+            if not samples or now_ms - samples[-1][1] > (now_ms - samples[0][1]) * _SPACING:
+                samples.append((last, now_ms))
+
+    def waiting_ms(self, positions: Mapping[int, int], now_ms: float) -> dict[int, float]:
+        """Return for each member how long the oldest entry that it lacks has waited."""
+        return {
+            node: max((now_ms - at_ms for _, at_ms in self._after(node, index)), default=0.0)
+            for node, index in sorted(positions.items())
+        }
+
+    def _after(self, node: int, index: int) -> list[tuple[int, float]]:
+        return [sample for sample in self._lacking.get(node, ()) if sample[0] > index]
+
+
+def stalled_members(waiting_ms: Mapping[int, float], limit_ms: float, leader: int, *, serves: bool) -> tuple[int, ...]:
+    """Return the members that make no progress. A leader that is out of service is one: it answers no write."""
+    return tuple(node for node, waited_ms in waiting_ms.items() if waited_ms >= limit_ms or (node == leader and not serves))

@@ -1,0 +1,97 @@
+"""Lets a node stand back while its disk does not answer.
+
+Rules:
+1. A node is stalled once its log has completed no write for `stall_timeout_ms`, or the runtime
+   reports such a wait for another file. Time in which the process did not run is not counted.
+2. The stall ends after one timeout in which no wait took half as long. So a disk that answers only
+   every few seconds stays stalled.
+3. A stalled node still serves what it can, because all disks may be slow together. It does not
+   campaign while its log hangs, because it could not store its own vote.
+4. A stalled leader appends a blank entry, the probe. It hands over only if the successor and a quorum
+   store the probe within half a timeout. That proves that an election can succeed and will help,
+   also with voters of earlier releases, which report no stall.
+5. For a while after a stall, a voter ranks like a drained one. A voter that is not fully fit takes
+   over only from a leader that cannot apply the probe. So leadership does not circle among slow disks.
+
+Rule 5 applies for 20 timeouts. Waits are measured as follows:
+
+- The core checks at each tick whether a write of the log has completed. This costs a write nothing, and
+  covers every kind of log.
+- A call on another file counts only while its thread uses almost no CPU time. Gaps between ticks and an
+  application's code never count. A large commit, a busy machine and a slow command are not stalls.
+- Log output counts only if it goes to a regular file. A stopped log collector would make every node
+  unready.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.core.committing import answer_truncated_writes
+from raft_engine.core.leader import LeaderState
+from raft_engine.core.leadership_transfer import begin_transfer
+from raft_engine.core.outbox import Outbox
+from raft_engine.core.replication import append_as_leader
+from raft_engine.core.state import RaftState
+from raft_engine.core.succession import best_successor, is_ready
+from raft_engine.types.damage import Fitness
+from raft_engine.types.entry import EntryKind
+from raft_engine.types.ids import Millis
+
+REMEMBERED_TIMEOUTS: Final = 20
+"""For how many stall timeouts rule 5 applies."""
+
+
+def ran_ms(state: RaftState, now: Millis) -> Millis:
+    """Return how much of the time since the last tick counts as a wait. In a longer gap, the process did not run."""
+    return min(now - state.ticked_at, float(state.config.heartbeat_interval_ms))
+
+
+def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Measure the wait for the log, and end a stall that is over."""
+    if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
+        state.flushed_io_at_tick, state.log_waited_ms = state.flushed_io, 0.0
+    else:
+        state.log_waited_ms += ran_ms(state, now)
+        on_waited(state, "the log", state.log_waited_ms, now, out)
+    if state.stalled_at is None:
+        return
+    timeouts = (now - state.stalled_at) / state.config.stall_timeout_ms
+    if state.stall and timeouts >= 1:
+        state.stall = ""
+        out.report("stall_ended", "the disk answers again", state.me.node_id)
+    if timeouts >= REMEMBERED_TIMEOUTS:
+        state.stalled_at = None
+    state.update_fitness()
+
+
+def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: Outbox) -> None:
+    """Begin or prolong a stall if the node has waited for `what` long enough."""
+    timeout, me = state.config.stall_timeout_ms, state.me.node_id
+    if waited_ms < timeout * (0.5 if state.stall else 1.0):
+        return
+    state.stalled_at = now
+    if not state.stall:
+        state.stall = f"the disk of node {me} is stalled: the node has waited more than {timeout} ms for {what}"
+        state.update_fitness()
+        out.report("disk_stalled", state.stall, me, warning=True)
+    if state.leader is not None:
+        _hand_over(state, state.leader, now, out)
+    elif state.known_leader is not None:
+        answer_truncated_writes(state, 0, f"{state.stall}; the write may still take effect", out)
+
+
+def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+    """Append a probe, or begin the transfer that the last probe justifies."""
+    best = best_successor(state, leader, now)
+    if leader.transfer is not None or best is None or best.fitness >= Fitness.HALTED or not is_ready(state, best, now):
+        return
+    timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
+    if timeouts > 0.5:
+        leader.probed_at = now
+        leader.probe_index = append_as_leader(state, EntryKind.BLANK, [b""], now, out)
+    elif min(state.committed, best.matching) >= leader.probe_index:
+        # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
+        is_certain = timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms
+        if is_certain and (best.fitness == Fitness.FIT or state.applied.index < leader.probe_index):
+            begin_transfer(state, leader, best, now, out, is_named=False)
