@@ -14,8 +14,8 @@ kinds of work are abandoned when the engine ends, because the next start does no
 has no data, so other threads take views of the present state between two batches of entries. An
 exception of the state machine ends the engine, because the state may then differ from the state of
 other nodes. There are two exceptions. An error during a snapshot only raises an alarm, until a
-later snapshot succeeds. After `Damaged`, if the `DamageListener` agrees, no more entries are
-applied but the node continues to vote.
+later snapshot succeeds. After damage or a failed read, if the `DamageListener` agrees, no more
+entries are applied but the node continues to vote.
 Source: openraft `core/sm/`; dissertation 5.1.
 """
 
@@ -31,7 +31,7 @@ from typing import Final, Protocol
 
 from raft_engine.core.commands import Apply, BuildSnapshot, InstallSnapshot, StoreSnapshotChunk
 from raft_engine.core.events import Applied, Event, SnapshotBuilt, SnapshotChunkStored, SnapshotInstalled
-from raft_engine.errors import Damaged, Panicked, SnapshotDeferred, Stopped
+from raft_engine.errors import Panicked, RaftError, SnapshotDeferred, Stopped, is_unreadable
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads, off_the_loop
@@ -80,7 +80,7 @@ StateMachineCommand = Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapsh
 class DamageListener(Protocol):
     """Keeps track of damage to the state machine. Its methods are called on the event loop."""
 
-    def may_halt(self, error: Damaged) -> bool:
+    def may_halt(self, error: BaseException) -> bool:
         """Record that no more entries can be applied. Return whether the engine should go on voting."""
 
     def state_replaced(self) -> None:
@@ -119,6 +119,8 @@ class ApplyWorker:
         """The configuration at `applied`, which a snapshot includes."""
         self._gate = threading.Lock()
         """Held while the state machine, `_applied` and `_membership` change, and while a view is taken."""
+        self._is_partial = False
+        """Whether the state may hold a part of the entries after `_applied`, because applying them failed."""
         self._queue: deque[StateMachineCommand] = deque()
         self._found: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
@@ -148,7 +150,7 @@ class ApplyWorker:
                     self._apply_next_piece(command)
                 case BuildSnapshot() if self._is_halted:  # the state may hold a part of the next entries
                     self._queue.popleft()
-                    self._post(SnapshotBuilt(None, "the state machine is damaged"))
+                    self._post(SnapshotBuilt(None, "the state machine is halted"))
                 case BuildSnapshot():
                     self._build()
                 case StoreSnapshotChunk():
@@ -167,7 +169,7 @@ class ApplyWorker:
     def halt(self, error: BaseException) -> bool:
         """Stop applying entries because of an error. Return False if the engine must end instead."""
         listener = self.damage_listener
-        self._is_halted = isinstance(error, Damaged) and listener is not None and listener.may_halt(error)
+        self._is_halted = is_unreadable(error) and listener is not None and listener.may_halt(error)
         return self._is_halted
 
     def abandon(self) -> None:
@@ -217,7 +219,7 @@ class ApplyWorker:
         except NeedsThread:
             self._apply_in_thread(piece)
             return
-        except Damaged as error:
+        except RaftError as error:
             if not self.halt(error):
                 raise
             return
@@ -231,17 +233,17 @@ class ApplyWorker:
         self._go_on()
 
     def _apply_in_thread(self, entries: list[Entry]) -> None:
-        def apply() -> Sequence[object] | Damaged:
+        def apply() -> Sequence[object] | RaftError:
             try:
                 return self._apply(entries)
-            except Damaged as error:
+            except RaftError as error:
                 return error
 
         self._busy = True
         self._threads.run(apply, lambda results: self._applied_in_thread(entries, results))
 
-    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object] | Damaged) -> None:
-        if not isinstance(results, Damaged):
+    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object] | RaftError) -> None:
+        if not isinstance(results, RaftError):
             self._note_applied(entries, results)
         elif not self.halt(results):
             raise results
@@ -265,14 +267,15 @@ class ApplyWorker:
     def _apply(self, entries: list[Entry]) -> Sequence[object]:
         """Return the state machine's results. Runs on the event loop or in a thread."""
         last = entries[-1]
-        try:
-            with self._gate:
+        with self._gate:
+            try:
                 results = self._state_machine.apply(entries)
                 self._note_membership(entries)
                 self._applied = LogId(last.term, last.node_id, last.index)
-        except Exception as error:
-            raise_state_machine_error(error, partial(_applying, entries))
-            raise
+            except Exception as error:
+                self._is_partial = not isinstance(error, NeedsThread)
+                raise_state_machine_error(error, partial(_applying, entries))
+                raise
         if len(results) != len(entries):
             raise Panicked(
                 f"the state machine returned {len(results)} results for {len(entries)} entries, {_range_text(entries)}"
@@ -307,7 +310,7 @@ class ApplyWorker:
             try:
                 with self._gate, snapshot_errors(applied):
                     return self._state_machine.snapshot()
-            except (SnapshotDeferred, Damaged) as error:
+            except RaftError as error:
                 return _deferred(error)
 
         def write(view: Iterator[bytes] | SnapshotDeferred) -> None:
@@ -334,14 +337,14 @@ class ApplyWorker:
         """Write a snapshot, in a thread."""
         try:
             return self._snapshots.build(applied, membership, self._until_abandoned(with_snapshot_errors(view, applied)))
-        except (SnapshotDeferred, Damaged) as error:
+        except RaftError as error:
             return _deferred(error)
 
     def _save_point(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta | SnapshotDeferred:
         try:
             with snapshot_errors(applied):
                 return self.points.save(applied, membership)
-        except (SnapshotDeferred, Damaged) as error:
+        except RaftError as error:
             return _deferred(error)
 
     def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
@@ -385,6 +388,7 @@ class ApplyWorker:
                 self.points.restore(meta, self._read(meta))
                 self._applied = meta.last_log_id
                 self._membership = meta.membership
+                self._is_partial = False
 
         def then(_: None) -> None:
             self.restoring = None
@@ -414,6 +418,8 @@ class ApplyWorker:
             SnapshotDeferred: No snapshot can be taken now.
         """
         with self._gate, snapshot_errors(self._applied):
+            if self._is_partial:
+                raise SnapshotDeferred(f"applying the entries after entry {self._applied.index} has failed")
             chunks = off_the_loop(self._state_machine.snapshot)
             return self._applied, self._membership, self._until_abandoned(with_snapshot_errors(chunks, self._applied))
 
@@ -432,9 +438,17 @@ class ApplyWorker:
         return self._snapshots.new_point(applied, membership, held.size()), held
 
 
-def _deferred(error: SnapshotDeferred | Damaged) -> SnapshotDeferred:
-    """Return why there is no snapshot. The log still has every entry, so damage does not end the engine."""
-    return SnapshotFailed(str(error)) if isinstance(error, Damaged) else error
+def _deferred(error: RaftError) -> SnapshotDeferred:
+    """Return why there is no snapshot. The log still has every entry, so unreadable data does not end the engine.
+
+    Raises:
+        RaftError: Any other error.
+    """
+    if isinstance(error, SnapshotDeferred):
+        return error
+    if is_unreadable(error):
+        return SnapshotFailed(str(error))
+    raise error
 
 
 def _never() -> bool:

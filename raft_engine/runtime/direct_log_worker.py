@@ -7,7 +7,7 @@ commands.
 
 One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
 otherwise the thread. After a failure nothing is written or reported any more.
-Source: docs/decisions/0020-the-log-thread-runs-no-python.md.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations

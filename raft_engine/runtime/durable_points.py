@@ -7,7 +7,7 @@
 
 So the state machine is never older than the newest point, except during an installation, which the
 next start completes.
-Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; decision 21.
+Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Points:
             hint = "free space on the disk of this node; the leader then sends the snapshot again"
         elif rejection.damaged_count > 1:
             hint = Hint(
-                run("let another node send the snapshot", "raftctl transfer-leader"),
+                run("let another node send the snapshot", "raftctl trigger transfer-leader"),
                 "if that snapshot is rejected too, check the disk of this node",
             )
         else:

@@ -6,7 +6,10 @@ Source: openraft `errors/fatal.rs`.
 from __future__ import annotations
 
 from raft_engine.errors import Fatal, Panicked, StorageError, StorageFailed
+from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode
+
+FAILURE_HINT = "read the node's log, fix the cause, and restart the node unless it returns by itself"
 
 
 def as_fatal(error: BaseException) -> Fatal:
@@ -21,6 +24,11 @@ def as_fatal(error: BaseException) -> Fatal:
     return fatal
 
 
+def failure_alarm(error: Exception) -> Alarm:
+    """Return the alarm of an engine that has failed."""
+    return Alarm("engine_failed", str(error), FAILURE_HINT)
+
+
 def needs_traceback(error: BaseException) -> bool:
     """Return whether the traceback is useful: the error is unexpected, or comes from a state
     machine.
@@ -33,5 +41,6 @@ def outcome_error(refusal: Refusal, fatal: Fatal | None) -> Fatal | None:
     if fatal is None or refusal.code not in {RefusalCode.SHUTTING_DOWN, RefusalCode.OUTCOME_UNKNOWN}:
         return None
     again = type(fatal)(str(fatal))
+    vars(again).update(vars(fatal))
     again.__cause__ = fatal
     return again

@@ -44,10 +44,17 @@ class Workers(ThreadPoolExecutor):
         with self._gate:
             if self._is_over:
                 raise RuntimeError("the I/O threads were shut down")
-            self._jobs.put((future, lambda: fn(*args, **kwargs)))
             if not self._idle.acquire(blocking=False) and len(self._started) < self._count:
-                self._started.append(Thread(target=self._work, name=f"{self._name}-{len(self._started)}", daemon=True))
-                self._started[-1].start()
+                thread = Thread(target=self._work, name=f"{self._name}-{len(self._started)}", daemon=True)
+                thread.start()  # fails at a limit on memory or tasks, which must leave no trace
+                self._started.append(thread)
+            self._jobs.put((future, lambda: fn(*args, **kwargs)))
+        return future
+
+    def call(self, function: Callable[[], T]) -> asyncio.Future[T]:
+        """Submit a call for the running event loop, which need not await the result."""
+        future = asyncio.wrap_future(self.submit(function))
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
         return future
 
     def _work(self) -> None:
@@ -146,7 +153,6 @@ def off_the_loop(call: Callable[[], T]) -> T:
 def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
     """Start a call that may never return, in a thread that nothing else needs or waits for."""
     workers = Workers(1, name)
-    future = asyncio.wrap_future(workers.submit(function))
+    future = workers.call(function)
     workers.shutdown(wait=False)
-    future.add_done_callback(lambda done: done.cancelled() or done.exception())  # the caller may have given up
     return future

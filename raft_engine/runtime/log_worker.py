@@ -5,7 +5,7 @@ writes its seal, which only a later start reads. If another batch is waiting, th
 instead of the seal. After a failure nothing is written or reported any more, because the content of
 the disk is unknown then.
 Source: dissertation 10.2.1; SimpleQueue was chosen over executors by measurement
-(docs/decisions/0026-what-limits-a-write.md).
+(docs/internals/design.md).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from raft_engine.core.commands import AppendEntries, PurgeLog, ResetLog, SaveHardState, TruncateLog
-from raft_engine.errors import RaftError, StorageFailed
+from raft_engine.runtime.fatal_error import as_fatal
 from raft_engine.storage.interface import LogStorage, SealsLater
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import IoId
@@ -62,10 +62,8 @@ class LogWorker:
                         self._seal()
                 if not more:
                     return
-        except RaftError as error:
-            self._failed(error)
         except OSError as error:
-            self._failed(_storage_failed(error))
+            self._failed(as_fatal(error))
         except BaseException as error:  # noqa: BLE001 (whatever it is, nothing may be acknowledged after it)
             self._failed(error)
 
@@ -106,9 +104,3 @@ def _perform_one(log: LogStorage, command: SaveHardState | TruncateLog | PurgeLo
             log.purge(command.upto)
         case ResetLog():
             log.reset(command.upto)
-
-
-def _storage_failed(error: OSError) -> StorageFailed:
-    failed = StorageFailed(f"the log could not be written: {error}; the node stops and acknowledges nothing more")
-    failed.__cause__ = error
-    return failed

@@ -26,6 +26,7 @@ from raft_engine.core.events import (
     ClientWrite,
     ClientWritesRequested,
     DamageChanged,
+    DiskWaited,
     Event,
     LogIoFlushed,
     MessageReceived,
@@ -38,7 +39,9 @@ from raft_engine.core.events import (
     Ticked,
     WriteRequested,
 )
+from raft_engine.core.stalling import ran_ms
 from raft_engine.errors import Fatal
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling
@@ -47,15 +50,18 @@ from raft_engine.runtime.demand_meter import DemandMeter
 from raft_engine.runtime.direct_log_worker import DirectLogWorker, has_appender
 from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.entry_cache import EntryCache
-from raft_engine.runtime.fatal_error import as_fatal, needs_traceback
+from raft_engine.runtime.fatal_error import as_fatal, failure_alarm, needs_traceback
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogWorker
 from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.runtime.ticker import Ticker, now_ms
 from raft_engine.runtime.tickets import NO_TICKET, Done, Tickets, WriteDone
 from raft_engine.runtime.waiting_writes import WaitingWrites
+from raft_engine.storage.disk_calls import calls_in
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine, WorksBeside
 from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.recovery_hints import name_node
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.damage import Damage
@@ -162,6 +168,8 @@ class EngineLoop:
             membership=membership,
             counters=self.counters,
         )
+        self._directory = snapshots.directory.parent if isinstance(snapshots, SnapshotFiles) else None
+        self._is_stalled = False
         self._stores = (log, snapshots, state_machine)
         self._dispatcher = Dispatcher(
             config=config,
@@ -369,9 +377,23 @@ class EngineLoop:
         """Handle the tick at once: after other pending work on a busy loop, a heartbeat would be
         late.
         """
-        self._demand.tick(now_ms())
+        now = now_ms()
+        self._demand.tick(now)
+        self._watch_disk(now)
         self._events.append(Ticked())
         self._drain()
+
+    def _watch_disk(self, now: Millis) -> None:
+        """Tell the core how long threads have waited for the disk, and tell the store about a stall."""
+        if self._directory is None or self._core is None:
+            return
+        for call in calls_in(self._directory):
+            self._events.append(
+                DiskWaited(str(call.path or "its log output"), call.waited_ms(ran_ms(self._core.state, now)))
+            )
+        was_stalled, self._is_stalled = self._is_stalled, bool(self._core.state.stall)
+        if (was_stalled or self._is_stalled) and isinstance(store := self._stores[-1], DiskStore):
+            store.set_stalled(self._is_stalled)
 
     def _is_full(self) -> bool:
         return len(self.tickets) >= self.config.api_channel_size
@@ -476,6 +498,7 @@ class EngineLoop:
         """End the engine because of `error`."""
         if self.is_over:
             return
+        name_node(error, self.watch.latest.me.node_id)
         self.fatal = as_fatal(error)
         logger.critical("the engine stops: %s", self.fatal, exc_info=error if needs_traceback(error) else None)
         self._end(str(self.fatal))
@@ -535,10 +558,7 @@ class EngineLoop:
         except Exception:
             logger.exception("the engine's metrics could not be collected as it stopped, so its status shows earlier values")
             metrics = self.watch.latest
-        alarms = metrics.alarms
-        if self.fatal is not None:
-            alarm = Alarm("engine_failed", str(self.fatal), "read the node's log, fix the cause, restart the node")
-            alarms = (*alarms, alarm)
+        alarms = metrics.alarms if self.fatal is None else (*metrics.alarms, failure_alarm(self.fatal))
         fatal = None if self.fatal is None else str(self.fatal)
         return msgspec.structs.replace(
             metrics, state=ServerState.SHUTDOWN, leader=None, replication=None, alarms=alarms, fatal=fatal

@@ -122,4 +122,6 @@ def timeless(metrics: RaftMetrics) -> RaftMetrics:
         for node_id, target in metrics.replication.items()
     }
     restoring = metrics.restoring and msgspec.structs.replace(metrics.restoring, restored_bytes=0)
-    return msgspec.structs.replace(metrics, last_quorum_acked_ms_ago=None, replication=replication, restoring=restoring)
+    return msgspec.structs.replace(
+        metrics, last_quorum_acked_ms_ago=None, waiting_ms={}, replication=replication, restoring=restoring
+    )

@@ -12,7 +12,7 @@ Rules:
    time that a write loses if a faster node stalls.
 To the core this is a network that delays messages, so no rule of consensus depends on it.
 Source: the "thrifty" mode of Paxos (Moraru et al., EPaxos, SOSP 2013);
-docs/decisions/0019-the-quorum-is-served-first.md.
+docs/internals/design.md.
 """
 
 from __future__ import annotations

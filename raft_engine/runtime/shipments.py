@@ -59,31 +59,22 @@ class _Shipment:
     is_reading: bool = False
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Shipments:
     """Executes `SendSnapshotChunk`, with at most one shipment for each target. Used on the event
     loop.
     """
 
-    def __init__(
-        self,
-        *,
-        config: Config,
-        snapshots: SnapshotStorage,
-        apply_worker: ApplyWorker,
-        transport: Transport,
-        threads: IoThreads,
-        post: Callable[[Event], None],
-        counters: Counters,
-        clock: Callable[[], Millis],
-    ) -> None:
-        self._config = config
-        self._snapshots = snapshots
-        self._apply_worker = apply_worker
-        self._transport = transport
-        self._threads = threads
-        self._post = post
-        self._counters = counters
-        self._clock = clock
+    config: Config
+    snapshots: SnapshotStorage
+    apply_worker: ApplyWorker
+    transport: Transport
+    threads: IoThreads
+    post: Callable[[Event], None]
+    counters: Counters
+    clock: Callable[[], Millis]
+
+    def __post_init__(self) -> None:
         self._paces: dict[PeerId, Pace] = {}
         self._open: dict[PeerId, _Shipment] = {}
         self._opening: set[PeerId] = set()
@@ -105,12 +96,12 @@ class Shipments:
         target, meta = command.target, command.meta
         self._asked.pop(target, None)
         shipment = self._open.get(target)
-        pace = self._paces.setdefault(target, Pace(self._config))
+        pace = self._paces.setdefault(target, Pace(self.config))
         if shipment is not None and shipment.meta == meta:
             if shipment.command is None or shipment.command.session != command.session:
                 shipment.sent_upto = 0
             shipment.sent_upto = max(shipment.sent_upto, command.offset)
-            shipment.command, shipment.used_at = command, self._clock()
+            shipment.command, shipment.used_at = command, self.clock()
             self._send_ahead(shipment, pace, *pace.next_window())
         elif self._is_paused(target):
             self._send(command, pace, command.offset, b"")  # the target still hears from its leader
@@ -118,7 +109,7 @@ class Shipments:
             self._asked[target] = command.session
             self._send(command, pace, 0, b"")
         else:
-            read = partial(self._snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
+            read = partial(self.snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
             self._read(command, read, partial(self._send, command, pace, command.offset))
 
     def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
@@ -153,16 +144,16 @@ class Shipments:
             shipment = self._open.get(command.target)
             if shipment is not None and shipment.meta == command.meta:
                 self._release(command.target)
-            self._post(SnapshotSendFailed(command.target, command.session, str(data)))
+            self.post(SnapshotSendFailed(command.target, command.session, str(data)))
 
-        self._threads.run(work, done)
+        self.threads.run(work, done)
 
     def _send(self, command: SendSnapshotChunk, pace: Pace, offset: int, data: bytes, *, is_checked: bool = False) -> None:
         done = offset + len(data) >= command.meta.size_bytes
-        self._counters.messages[SnapshotChunk] += 1
-        self._counters.snapshot_bytes_sent += len(data)
+        self.counters.messages[SnapshotChunk] += 1
+        self.counters.snapshot_bytes_sent += len(data)
         chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done, is_checked)
-        pace.in_time(len(data), lambda: self._transport.send(command.target, chunk))
+        pace.in_time(len(data), lambda: self.transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
         """Open a shipment for a target that has answered the question about its file format, or
@@ -176,7 +167,7 @@ class Shipments:
             del self._asked[target]
             self._release(target)
             self._opening.add(target)
-            self._threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
+            self.threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
         elif shipment is None:
             if response.rejected and target not in self._opening and not self._is_paused(target):
                 self._note_rejection(target, response.rejected)
@@ -193,15 +184,15 @@ class Shipments:
 
     def _pause(self, target: PeerId) -> None:
         _, pause_ms = self._pauses.get(target, (0.0, 0.0))
-        self._pauses[target] = self._clock() + pause_ms, min(max(2 * pause_ms, PAUSE_MS[0]), PAUSE_MS[1])
+        self._pauses[target] = self.clock() + pause_ms, min(max(2 * pause_ms, PAUSE_MS[0]), PAUSE_MS[1])
 
     def _is_paused(self, target: PeerId) -> bool:
-        return target in self._pauses and self._clock() < self._pauses[target][0]
+        return target in self._pauses and self.clock() < self._pauses[target][0]
 
     def expire(self) -> None:
         """Release the shipments that the core no longer sends."""
         if self._open:
-            since = self._clock() - UNUSED_TIMEOUTS * self._config.install_snapshot_timeout_ms
+            since = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
             for target in [target for target, shipment in self._open.items() if shipment.used_at < since]:
                 self._release(target)
 
@@ -222,9 +213,9 @@ class Shipments:
         return _Shipment(meta, held)
 
     def _hold_file_or_rows(self, takes: str) -> tuple[SnapshotMeta, HeldSnapshot]:
-        worker = self._apply_worker
+        worker = self.apply_worker
         if takes and takes == worker.points.file_format:
-            with suppress(SnapshotDeferred):  # the file has an earlier format, or there is no space for its copy
+            with suppress(SnapshotDeferred):  # there is no space for its copy
                 return worker.hold_file()
         return worker.hold_snapshot()
 
@@ -233,13 +224,13 @@ class Shipments:
         if shipment is None:
             self._pause(target)
         else:
-            shipment.used_at = self._clock()
+            shipment.used_at = self.clock()
             self._open[target] = shipment
-            self._post(SnapshotOpened(target, shipment.meta))
+            self.post(SnapshotOpened(target, shipment.meta))
 
     def _release(self, target: PeerId, *, is_damaged: bool = False) -> None:
         shipment = self._open.pop(target, None)
         if shipment is not None:
             held = shipment.held
             close = held.close_rejected if is_damaged and isinstance(held, HeldDatabase) else held.close
-            self._threads.run(close, lambda _: self._held.discard(held))
+            self.threads.run(close, lambda _: self._held.discard(held))

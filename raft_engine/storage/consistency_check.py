@@ -38,24 +38,19 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
         Damaged: The stored data is corrupt.
     """
     if found.purged.index > applied.index:
-        raise Damaged(
-            f"the log begins after entry {found.purged.index}, but the state machine ends at entry {applied.index}: a snapshot is missing",
-            path=path,
-            hint=REBUILD_NODE_HINT,
+        message = f"the log begins after entry {found.purged.index}, but the state machine ends at entry {applied.index}: a snapshot is missing"
+    elif found.last.index < applied.index:
+        message = (
+            f"the log ends at entry {found.last.index}, before entry {applied.index}, which the state machine has applied"
         )
-    if found.last.index < applied.index:
-        raise Damaged(
-            f"the log ends at entry {found.last.index}, before entry {applied.index}, which the state machine has applied",
-            path=path,
-            hint=REBUILD_NODE_HINT,
-        )
-    if found.purged.index <= applied.index and _id_at(found, applied) != applied:
-        raise Damaged(
+    elif _id_at(found, applied) != applied:
+        message = (
             f"the state machine has applied entry {applied.index} of term {applied.term}, "
-            f"but the log has term {_id_at(found, applied).term} there: they do not belong together",
-            path=path,
-            hint=REBUILD_NODE_HINT,
+            f"but the log has term {_id_at(found, applied).term} there: they do not belong together"
         )
+    else:
+        return
+    raise Damaged(message, path=path, hint=REBUILD_NODE_HINT)
 
 
 def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:

@@ -13,7 +13,7 @@ import errno
 import fcntl
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,6 +23,7 @@ from raft_engine.common.durable import write_behind
 from raft_engine.common.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
+from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.spare_descriptors import SPARES
 
 FILE_MODE: Final = 0o600
@@ -31,20 +32,34 @@ ZERO_CHUNK_BYTES: Final = 64 * 1024
 """The number of bytes zeroed in one call. Linux caches a file in units as large as the writes that
 filled it (folios), and ext4 visits every block of a unit for each later write and sync."""
 
+_THEN_WAIT: Final = "then start the node again unless it returns by itself"
 NO_SPACE_ADVICE: Final = (
-    "free space on this disk, then start the node again; if the disk has space, check the quota and the inodes (df -i)"
+    f"free space on this disk, {_THEN_WAIT}; if it holds only the node's files, delete none of them, "
+    "but enlarge it by at least 64 MiB; if it has space, check the quota and the inodes (df -i)"
 )
 DISK_FAILS_ADVICE: Final = "the disk or its driver is failing: check the kernel log, replace the disk, then rejoin the node"
 _ADVICE: Final = {
     errno.ENOSPC: NO_SPACE_ADVICE,
-    errno.EDQUOT: "raise the quota or free space, then start the node again",
+    errno.EDQUOT: f"raise the quota or free space, {_THEN_WAIT}",
     errno.EFBIG: "raise the limit on file sizes (LimitFSIZE=, ulimit -f), then start the node again",
     errno.EIO: DISK_FAILS_ADVICE,
     errno.EROFS: "the file system is read-only: check the kernel log, remount it, then start the node again",
-    errno.ENOENT: "a file or directory is not where it was: check data_dir, links and mounts, then start the node again",
-    errno.EMFILE: "allow the process more open files (LimitNOFILE=, ulimit -n), then start the node again",
+    errno.ENOENT: "a file or directory is not where it was: check the data directory's path, links and mounts, then start the node again",
+    errno.EMFILE: f"allow the process more open files (LimitNOFILE=, ulimit -n), {_THEN_WAIT}",
     errno.EACCES: "check owner and mode of the data directory, then start the node again",
 }
+_PASSING: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE)
+
+
+class SyncError(OSError):
+    """A sync has failed. The kernel may have dropped the data, so a second sync would succeed and prove nothing."""
+
+
+def _sync(call: Callable[[int], None], descriptor: int) -> None:
+    try:
+        call(descriptor)
+    except OSError as error:
+        raise SyncError(*error.args) from error
 
 
 class Files:
@@ -124,7 +139,7 @@ class Files:
 
     def fdatasync(self, descriptor: int) -> None:
         """Make the content of the file open as `descriptor` durable."""
-        os.fdatasync(descriptor)
+        _sync(os.fdatasync, descriptor)
 
     def write_behind(self, descriptor: int) -> None:
         """Begin to write the file open as `descriptor` to the disk, so that its sync will be short.
@@ -133,19 +148,19 @@ class Files:
         be real file descriptors.
         """
         if type(self) is Files:
-            write_behind(descriptor)
+            _sync(write_behind, descriptor)
         else:
             self.fdatasync(descriptor)
 
     def fsync(self, descriptor: int) -> None:
         """Make the content and the metadata of the file open as `descriptor` durable."""
-        os.fsync(descriptor)
+        _sync(os.fsync, descriptor)
 
     def fsync_dir(self, path: Path) -> None:
         """Make creations, renames and removals in `path` durable."""
         descriptor = SPARES.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            _sync(os.fsync, descriptor)
         finally:
             SPARES.close(descriptor)
 
@@ -267,15 +282,16 @@ class Files:
             data: Its new content.
         """
         building = path.with_name(path.name + ".tmp")
-        descriptor = self.open(building, create=True)
-        try:
-            self.cut(descriptor, 0)
-            self.pwrite(descriptor, data, 0)
-            self.fsync(descriptor)
-        finally:
-            self.close(descriptor)
-        self.rename(building, path)
-        self.fsync_dir(path.parent)
+        with DiskCall(path):
+            descriptor = self.open(building, create=True)
+            try:
+                self.cut(descriptor, 0)
+                self.pwrite(descriptor, data, 0)
+                self.fsync(descriptor)
+            finally:
+                self.close(descriptor)
+            self.rename(building, path)
+            self.fsync_dir(path.parent)
 
 
 def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
@@ -285,9 +301,10 @@ def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
     name = errno.errorcode.get(error.errno or 0, "OSError")
     advice = _ADVICE.get(error.errno or 0, "check the disk and the system log, then start the node again")
     if name == "EACCES" and doing == "opening the data directory" and not os.path.lexists(path):
-        advice = "this user cannot create it: choose another data_dir, or create it with this user as its owner"
+        advice = "this user cannot create it: choose another data directory, or create it with this user as its owner"
     message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path})"
-    return StorageFailed(message, error_name=name, hint=advice)
+    may_pass = error.errno in _PASSING and not isinstance(error, SyncError)
+    return StorageFailed(message, error_name=name, hint=advice, may_pass=may_pass)
 
 
 @contextmanager

@@ -7,12 +7,17 @@ by hand: with an older log the node would lack entries that it has acknowledged.
 
 The generation of one other log is stored beside the vote: the log retired by the wipe that the node
 is recovering from, which may be restored. A log that was never wiped has no generation.
+
+The generation of the retired log is cleared before the new log holds an entry beyond the barrier. If an
+operator moves the retired log back by hand, the node continues with that log and keeps recovering.
+
 Described in docs/rejoin.md and docs/internals/formats.md.
 """
 
 from __future__ import annotations
 
 import logging
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -72,12 +77,9 @@ def named_generation(path: Path, files: Files) -> str:
 
 def save_generations(path: Path, files: Files, **changes: str) -> None:
     """Change the generations stored beside the vote, durably."""
-    hard_state = HardStateFile(path, files)
-    try:
+    with closing(HardStateFile(path, files)) as hard_state:
         hard_state.save(hard_state.value, msgspec.structs.replace(hard_state.generations, **changes))
         hard_state.sync()
-    finally:
-        hard_state.close()
 
 
 def claim_log(path: Path, files: Files) -> None:

@@ -1,7 +1,7 @@
 """Stores the vote, the recovery marker, and the generation of the log that belongs to them.
 
 Every election waits for this write, so it uses two slots and one fdatasync (see `two_slots`).
-Source: Raft paper figure 2 (persistent state); docs/decisions/0008-rejoin-keeps-the-vote.md.
+Source: Raft paper figure 2 (persistent state); docs/internals/design.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ The incarnation is random and generated once, when the directory is created, so 
 never gets its old incarnation again. The boot counter rises durably with every start, so that a
 directory restored from an older copy can be distinguished from the directory that ran last. The
 creation time of the hard state's file shows whether the directory was copied since its last start.
-Source: docs/decisions/0009-incarnations-and-bootstrap.md, 0017-which-process-counts.md.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -212,8 +212,9 @@ def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: No
             path=str(directory),
             hint=Hint(
                 "correct the directory, node_id or cluster of this process",
-                "if these are right, the identity was overwritten: move this directory away, and start the node with an empty one",
-                run("then", "raftctl rejoin-node", node_id, "--blank"),
+                "if these are right, the identity was overwritten: "
+                "move this directory away (add .lost to its name), and start the node with an empty one",
+                run("then", "raftctl rejoin-node", node_id),
             ),
         )
 
@@ -268,7 +269,7 @@ class DirectoryLock:
                 hint=Hint(
                     "restore the directory and start the node",
                     "if the directory is lost, start the node with an empty one",
-                    run("then", "raftctl rejoin-node NODE --blank"),
+                    run("then", "raftctl rejoin-node NODE"),
                 ),
             )
 

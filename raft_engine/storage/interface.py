@@ -192,6 +192,24 @@ class HoldsSnapshots(Protocol):
         """
 
 
+class SuppliesDigest(ABC):
+    """An optional base class for a state machine that tells the nodes how to compare their states.
+
+    A node whose digest differs from that of the majority leaves service, and `raftctl doctor --fix`
+    rebuilds it. Without this base class, the nodes compare the bytes of `snapshot`, and a
+    difference only raises an alarm.
+    """
+
+    @abstractmethod
+    def digest(self) -> bytes:
+        """Return bytes that are equal exactly if the states are equal, also after a restore.
+
+        The bytes may be a canonical encoding of the state, or a hash of it. This method is called
+        in the same threads as `snapshot`. No entry is applied meanwhile, so a large state should
+        maintain its hash in `apply`.
+        """
+
+
 class DurableStateMachine(ABC):
     """An optional base class for a state machine on disk, whose own files serve as its snapshot.
 

@@ -15,12 +15,13 @@ import msgspec
 
 from raft_engine.errors import StorageError
 from raft_engine.storage.interface import LogRun, LogState
+from raft_engine.storage.log.outline import memberships_in
 from raft_engine.storage.snapshot_format import ReadAt, check_snapshot, encode_snapshot, new_snapshot_id, read_chunks
-from raft_engine.types.entry import Entry, EntryKind
+from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import StoredMembership, decode_membership
+from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
 _MEMORY = "memory"
@@ -40,13 +41,10 @@ class MemoryLog:
             entries = list(self._entries)
             purged = self._purged
         runs: list[LogRun] = []
-        memberships: list[StoredMembership] = []
         for entry in entries:
             if not runs or (runs[-1].term, runs[-1].node_id) != (entry.term, entry.node_id):
                 runs.append(LogRun(entry.index, entry.term, entry.node_id))
-            if entry.kind == EntryKind.MEMBERSHIP:
-                memberships.append(StoredMembership(entry.log_id, decode_membership(entry.data)))
-        return LogState(purged, entries[-1].log_id if entries else purged, tuple(runs), tuple(memberships))
+        return LogState(purged, entries[-1].log_id if entries else purged, tuple(runs), tuple(memberships_in(entries)))
 
     def hard_state(self) -> HardState:
         return self._hard_state

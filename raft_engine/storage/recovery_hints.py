@@ -11,7 +11,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-from raft_engine.errors import Damaged
+from raft_engine.common.deployment import here
+from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.types.hints import Hint, HintStep, run, steps_of
 
 SERVE_STOPPED: Final = "raft-engine serve --stopped --config node.toml"
@@ -25,10 +26,15 @@ REBUILD_NODE_HINT: Final = Hint(
     _OTHER_WAYS,
 )
 NEW_INCARNATION_HINT: Final = Hint(
-    "let the node return with a new incarnation: move this directory away, start the node with an empty one",
-    run("then", "raftctl rejoin-node NODE --blank"),
+    "let the node return with a new incarnation: move this directory away (add .lost to its name), start the node with an empty one",
+    run("then", "raftctl rejoin-node NODE"),
     _OTHER_WAYS,
 )
+
+
+def run_here(text: str, name: str, *arguments: object) -> HintStep:
+    """Like `run`, for a command of `raft-engine` that must fit this machine."""
+    return HintStep(text, here().fit(run(text, name, *arguments).command))
 
 
 def with_hint(error: Damaged, hint: str) -> Damaged:
@@ -37,9 +43,18 @@ def with_hint(error: Damaged, hint: str) -> Damaged:
 
 
 def for_node(hint: str, node_id: int) -> Hint:
-    """Return the hint with this id in place of the placeholder `NODE`."""
+    """Return the hint with this id in place of the placeholder `NODE`, and with commands that fit this machine."""
     filled = {"NODE": str(node_id)}
-    return Hint(*(HintStep(step.text, tuple(filled.get(word, word) for word in step.command)) for step in steps_of(hint)))
+    return Hint(
+        *(HintStep(step.text, here().fit([filled.get(word, word) for word in step.command])) for step in steps_of(hint))
+    )
+
+
+def name_node(error: BaseException, node_id: int) -> None:
+    """Put the node's id into the hint of an error, because the stores write their hints without knowing it."""
+    if isinstance(error, StorageError | StorageFailed) and error.hint:
+        error.hint = for_node(error.hint, node_id)
+        error.args = (f"{error.detail if isinstance(error, StorageError) else error.message}; hint: {error.hint}",)
 
 
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
@@ -54,6 +69,6 @@ def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
     return Hint(
         *takewhile(lambda step: not step.command, steps),
         run("rebuild this node from the others", "raftctl rejoin-node", node_id),
-        run("if the cluster has fewer than three voters, follow the steps of", "raft-engine inspect", directory),
+        run_here("if the cluster has fewer than three voters, follow the steps of", "raft-engine inspect", directory),
         run("if you have repaired its files", "raftctl member start", node_id),
     )

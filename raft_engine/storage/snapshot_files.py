@@ -20,13 +20,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
-from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 import msgspec
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
+from raft_engine.storage.disk_calls import RecordedFiles
 from raft_engine.storage.files import Files, disk_errors, open_file
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
@@ -152,7 +153,7 @@ class SnapshotFiles:
         self._keep = keep
         self.keeps_points = keep == 1
         self.directory = directory / SNAPSHOT_DIRECTORY
-        self._files = files or Files()
+        self._files = cast("Files", RecordedFiles(files or Files(), self.directory))
         self._building = threading.Lock()  # one build at a time
         self._receiving_lock = threading.Lock()
         self._lock = threading.Lock()  # guards the fields below
@@ -166,8 +167,8 @@ class SnapshotFiles:
             self._start()
 
     def newest(self) -> SnapshotMeta | None:
-        with self._lock:
-            return self._kept[-1] if self._kept else None
+        # The event loop calls this method, so it must not wait for the lock, which is held during disk calls.
+        return next(iter(self._kept[-1:]), None)
 
     def kept(self) -> list[SnapshotMeta]:
         """Return all complete snapshots on disk, oldest first."""
@@ -232,29 +233,29 @@ class SnapshotFiles:
         return meta
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        path = self._path(meta.snapshot_id)
-        try:
-            with self._lock:
-                descriptor = self._files.open(path, write=False)
-                reader = meta.snapshot_id, descriptor
-                self._readers.add(reader)
-        except OSError as error:
-            raise StorageError(f"snapshot {meta.snapshot_id} is gone: {error.strerror}", path=str(self.directory)) from error
+        path, descriptor = self._add_reader(meta, write=False)
         try:
             yield from read_chunks(self._reader(descriptor), self._files.size(descriptor), str(path))
         finally:
-            self._readers.discard(reader)  # without the lock, as a generator may be closed anywhere
+            self._readers.discard((meta.snapshot_id, descriptor))  # without the lock, as a generator may be closed anywhere
             self._files.close(descriptor)
 
     def hold(self, meta: SnapshotMeta) -> HeldFile:
+        path, descriptor = self._add_reader(meta, write=True)
+        return HeldFile(self._files, descriptor, path, partial(self._release, meta))
+
+    def _add_reader(self, meta: SnapshotMeta, *, write: bool) -> tuple[Path, int]:
         path = self._path(meta.snapshot_id)
         try:
             with self._lock:
-                descriptor = self._files.open(path)
+                descriptor = self._files.open(path, write=write)
                 self._readers.add((meta.snapshot_id, descriptor))
         except OSError as error:
-            raise StorageError(f"snapshot {meta.snapshot_id} is gone: {error.strerror}", path=str(self.directory)) from error
-        return HeldFile(self._files, descriptor, path, partial(self._release, meta))
+            raise self._error(meta, "is gone", error) from error
+        return path, descriptor
+
+    def _error(self, meta: SnapshotMeta, what: str, cause: OSError) -> StorageError:
+        return StorageError(f"snapshot {meta.snapshot_id} {what}: {cause.strerror}", path=str(self.directory))
 
     def _release(self, meta: SnapshotMeta, descriptor: int) -> None:
         """Close a held file.
@@ -271,18 +272,14 @@ class SnapshotFiles:
             else:
                 free(self._files, descriptor)
         except OSError as error:
-            raise StorageError(
-                f"snapshot {meta.snapshot_id} cannot be closed: {error.strerror}", path=str(self.directory)
-            ) from error
+            raise self._error(meta, "cannot be closed", error) from error
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
         with self._lock:
             try:
                 return self._files.pread(self._shipping(meta.snapshot_id), bytes_max, offset)
             except OSError as error:
-                raise StorageError(
-                    f"snapshot {meta.snapshot_id} cannot be read: {error.strerror}", path=str(self.directory)
-                ) from error
+                raise self._error(meta, "cannot be read", error) from error
 
     @_writing
     def receive(

@@ -18,6 +18,8 @@ from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry
 from tests.c_modules import ROOT, build
 
+pytestmark = pytest.mark.slow
+
 MODULE = "raft_engine.storage._appender"
 SOURCE = (ROOT / "raft_engine" / "storage" / "_appender.c").read_text()
 RECORDER = r"""
@@ -105,7 +107,6 @@ async def test_the_recording_appender_does_not_stay_for_other_tests(tmp_path):
     assert sys.modules.get(MODULE) is before
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "steps", [REPORT + SYNC, REPORT, SEAL + SYNC + REPORT], ids=["report before sync", "no sync", "seal before sync"]
 )

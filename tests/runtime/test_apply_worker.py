@@ -261,6 +261,22 @@ def test_a_state_machine_that_raises_is_named_with_what_it_was_at():
         bench.threads.finish_next()
 
 
+def test_no_view_is_taken_of_a_failed_batch_until_a_snapshot_replaces_it():
+    def apply_half(_entries):
+        bench.machine.words.append("half")
+        raise KeyError("k")
+
+    bench = Bench()
+    bench.machine.apply = apply_half
+    with pytest.raises(Panicked):
+        bench.apply(0, 3)
+    with pytest.raises(SnapshotDeferred):
+        bench.worker.view()
+    bench.worker._install(bench.received(["theirs"], 8))
+    bench.threads.finish_next()
+    assert json.loads(b"".join(bench.worker.view()[2])) == ["theirs"]
+
+
 def test_a_snapshot_that_fails_is_reported_and_applying_goes_on():
     def chunks():
         yield b"x"

@@ -111,6 +111,7 @@ def random_command(dice, io_id, log):
     return AppendEntries(io_id, tuple(entries))
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(12))
 async def test_it_writes_the_same_files_as_the_log_itself(tmp_path, monkeypatch, seed):
@@ -185,6 +186,7 @@ async def test_a_vote_is_not_reported_before_its_sync(tmp_path, monkeypatch):
         assert isinstance(await writer.do(SaveHardState(2, HardState(Vote(9, 1, False)))), StorageFailed)
 
 
+@pytest.mark.slow
 async def test_an_engine_without_a_descriptor_for_it_writes_the_other_way(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "eventfd", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
     services = Services(tmp_path, 1)
@@ -242,6 +244,7 @@ def test_a_quiet_write_is_signalled_only_to_a_caller_that_asked_too_early(append
     assert (tmp_path / "file").read_bytes() == b"dataseal"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 async def test_lone_writes_need_no_tick_to_be_answered(tmp_path, count):
     services = Services(tmp_path, count)

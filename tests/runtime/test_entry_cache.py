@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -100,6 +101,7 @@ def test_after_a_reset_the_log_goes_on_behind_the_snapshot():
 STEPS = st.lists(st.tuples(st.sampled_from(["append", "truncate", "purge", "flush"]), st.integers(0, 12)), max_size=40)
 
 
+@pytest.mark.slow
 @given(steps=STEPS, bytes_max=st.integers(1, 8).map(lambda count: count * SMALL))
 def test_what_the_cache_answers_is_what_a_plain_list_would_answer(steps, bytes_max):
     cache = EntryCache(0, bytes_max)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from concurrent.futures import wait
-from threading import Barrier, Event
+from threading import Barrier, Event, Thread
 
 import pytest
 
+from raft_engine.runtime import io_threads
 from raft_engine.runtime.io_threads import Workers
 
 
@@ -46,3 +47,18 @@ def test_a_shutdown_waits_for_running_work_and_cancels_the_rest_if_asked(cancels
     assert ("done", cancels) == (running.result(), later.cancelled())
     with pytest.raises(RuntimeError, match="shut down"):
         workers.submit(str)
+
+
+def test_a_thread_that_could_not_start_is_started_for_the_next_job(monkeypatch):
+    class Refused(Thread):
+        def start(self):
+            raise RuntimeError("can't start new thread")
+
+    workers, done = Workers(1, "test"), []
+    with monkeypatch.context() as limit:
+        limit.setattr(io_threads, "Thread", Refused)
+        with pytest.raises(RuntimeError):
+            workers.submit(done.append, "refused")
+    workers.submit(done.append, "accepted")
+    workers.shutdown()
+    assert done == ["accepted"]

@@ -69,6 +69,7 @@ def test_a_backup_that_lacks_keys_has_a_version_that_earlier_releases_refuse(tmp
         read(data)
 
 
+@pytest.mark.slow
 def test_any_byte_that_is_missing_altered_or_too_many_is_noticed():
     for at in range(len(SMALL)):
         for damaged in (
@@ -82,6 +83,7 @@ def test_any_byte_that_is_missing_altered_or_too_many_is_noticed():
         read(SMALL + b"\0")
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=300), max_size=8), st.lists(st.integers(1, 40), min_size=1, max_size=5))
 @settings(max_examples=60)
 def test_what_was_written_is_read_however_it_is_cut(chunks, cuts):
@@ -115,6 +117,7 @@ def test_a_backup_comes_through_a_pipe():
     writer.join()
 
 
+@pytest.mark.slow
 def test_memory_holds_one_chunk():
     chunk = bytes(1024 * 1024)
     tracemalloc.start()

@@ -71,10 +71,11 @@ def starts():
     return defaultdict(Starts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
-        name if name in SHORT_SCRIPTS else pytest.param(name, marks=pytest.mark.exhaustive)
+        name if name in SHORT_SCRIPTS else pytest.param(name, marks=pytest.mark.full)
         for name in SCRIPTS
         if not name.startswith("points:")
     ],
@@ -84,7 +85,7 @@ def test_nothing_promised_is_lost_at_any_crash_point(name, starts):
     assert explore(subject, script, QUICK, starts[subject.open]).total
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_every_kind_of_crash_is_met():
     assert set(explored("log: append in batches", QUICK).points) >= {
         "power lost",
@@ -97,12 +98,13 @@ def test_every_kind_of_crash_is_met():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", ["log: votes", "snapshots: build one"])
 def test_what_a_killed_process_left_to_the_kernel_alone_is_not_relied_on(script):
     explored(script, EVERY_KILL)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @pytest.mark.parametrize("size", [4096, 1024, 64 * 1024])
 def test_the_segments_size_does_not_matter(size):
     subject = log_subject(
@@ -126,6 +128,7 @@ class Doubted(Starts):
         super().note(loss, files, found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["snapshots: install", "log: reset", "node: first start"])
 def test_a_start_that_is_saved_would_have_shown_the_same(name):
     doubted = Doubted()
@@ -141,7 +144,7 @@ def test_a_custom_store_is_inspected_in_the_same_way(script):
     assert explore(log_subject(OneFileLog), script, QUICK).total > 30
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_store_of_ones_own_keeps_the_contract_as_well(tmp_path):
     directories = (tmp_path / f"{number}" for number in itertools.count())
 
@@ -153,8 +156,9 @@ def test_a_store_of_ones_own_keeps_the_contract_as_well(tmp_path):
     assert run_suite(make_log=make_log) == len(LOG_CASES)
 
 
+@pytest.mark.slow
 def test_the_lines_of_the_documentation_run(monkeypatch, capsys):
-    text = (Path(__file__).parents[2] / "docs" / "extending.md").read_text("utf-8")
+    text = (Path(__file__).parents[2] / "docs" / "api-testing.md").read_text("utf-8")
     [example] = [block.partition("```")[0] for block in text.split("```python\n")[1:] if "explore" in block]
     monkeypatch.setattr("raft_engine.testing.log_scripts.LOG_SCRIPTS", LOG_SCRIPTS[:2])
     exec(example, {"MyLog": OneFileLog})
@@ -327,7 +331,7 @@ def test_a_call_that_a_store_forgets_is_found(bug):
         explore(buggy_subject(kind, bugs), by_name(SCRIPTS_OF[kind], script), QUICK)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_passing_every_call_on_is_no_bug():
     for kind, script in (("log", "append one"), ("snapshots", "build one"), ("node", "first start")):
         explore(buggy_subject(kind, {}), by_name(SCRIPTS_OF[kind], script), QUICK)
@@ -359,7 +363,7 @@ def test_a_tail_cut_before_the_durable_mark_is_found(monkeypatch):
     assert found_in("log: append one")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_rot_taken_for_a_torn_write_is_found(monkeypatch):
     """Two things tell rot from a torn write: a seal behind it, and the log's marks. Neither is
     looked at here.
@@ -374,6 +378,7 @@ def test_rot_taken_for_a_torn_write_is_found(monkeypatch):
     assert found_in("log: entries of a sector")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["", " after a reset"])
 def test_a_batch_that_is_believed_without_its_checksum_is_found(monkeypatch, when):
     """A part of it did not reach the disk, and what stood there before looks like the missing
@@ -383,7 +388,7 @@ def test_a_batch_that_is_believed_without_its_checksum_is_found(monkeypatch, whe
     assert found_in(f"log: a segment used again{when} that holds what looks like later entries")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_batch_in_which_a_truncation_ended_and_that_is_dropped_is_found(monkeypatch):
     """Its checksum is that of the longer batch: only the marks say that what is left of it had been
     durable.
@@ -396,7 +401,7 @@ def test_a_batch_in_which_a_truncation_ended_and_that_is_dropped_is_found(monkey
     assert found_in("log: a segment used again, cut in a batch")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_segment_that_is_kept_before_the_marks_say_that_it_is_gone_is_found(monkeypatch):
     """Between the two nothing says that the log was reset: the start finds segments missing."""
     reset, mark = SegmentLog._reset, SegmentLog._mark
@@ -421,7 +426,7 @@ def test_a_truncated_tail_that_is_left_in_the_file_is_found(monkeypatch):
     assert found_in("log: truncate in a segment")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_log_that_goes_on_after_a_failure_is_found(monkeypatch):
     monkeypatch.setattr(SegmentLog, "failure", property(lambda self: None, lambda self, value: None), raising=False)
     assert found_in("log: append in batches")
@@ -433,7 +438,7 @@ def test_a_start_that_is_not_counted_is_found(monkeypatch):
     assert found_in("node: started again and again")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_write_that_seems_to_change_nothing_is_needed_after_a_failed_sync():
     """The kernel shows what a failed sync did not write; leaving out the write of what it shows
     already loses it.
@@ -447,7 +452,7 @@ def test_a_write_that_seems_to_change_nothing_is_needed_after_a_failed_sync():
         explore(log_subject(open_log), by_name(LOG_SCRIPTS, "append in batches"), QUICK)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @pytest.mark.parametrize("script", ["log: votes", "log: votes between entries"])
 def test_two_equal_slots_that_are_both_taken_for_durable_are_found(monkeypatch, script):
     """A process is killed, the next one writes over the only copy that had reached the disk, and

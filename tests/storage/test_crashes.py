@@ -23,6 +23,8 @@ from raft_engine.types.ids import LogIndex
 from tests.storage.disks import CountingFiles, PowerCut, VolatileFiles
 from tests.storage.logs import vote
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 2048
 
 
@@ -176,7 +178,6 @@ def calls_of(script: list[Callable], directory: Path) -> int:
     return files.calls
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_killed_at_any_call_the_log_holds_a_prefix(name, tmp_path):
     script = SCRIPTS[name]

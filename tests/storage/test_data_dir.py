@@ -98,6 +98,7 @@ def test_the_stores_can_be_closed_and_opened_again_under_the_same_lock(directory
     assert directory.identity.boot_count == 1
 
 
+@pytest.mark.slow
 def test_a_broken_disk_is_one_clear_error(tmp_path):
     probe = FailingFiles()
     open_dir(tmp_path / "probe", probe).close()
@@ -106,6 +107,7 @@ def test_a_broken_disk_is_one_clear_error(tmp_path):
             open_dir(tmp_path / f"n{fatal}", FailingFiles(fatal))
 
 
+@pytest.mark.slow
 def test_killed_at_any_call_of_the_first_start_the_next_start_works(tmp_path):
     probe = CountingFiles()
     open_dir(tmp_path / "probe", probe).close()
@@ -139,7 +141,8 @@ def test_a_node_does_not_go_on_without_what_it_promised_on(part, message, tmp_pa
     remove(tmp_path / "n1", part)
     with pytest.raises(Damaged, match=message) as caught:
         open_dir(tmp_path / "n1")
-    assert ("raftctl rejoin-node NODE --blank" in caught.value.hint) is (part in {"hard_state", "identity.json"})
+    assert "raftctl rejoin-node NODE" in caught.value.hint
+    assert ("new incarnation" in caught.value.hint) is (part in {"hard_state", "identity.json"})
     assert "raftctl rejoin-node" in caught.value.hint
     # Nothing was put in the place of what is gone: a second start must not succeed either.
     with pytest.raises(Damaged, match=message):
@@ -210,6 +213,7 @@ def test_the_first_entry_is_written_once(tmp_path):
     directory.close()
 
 
+@pytest.mark.slow
 def test_a_node_killed_at_any_call_of_its_bootstrap_finishes_it_at_the_next_start(tmp_path):
     (tmp_path / "probe").mkdir()
     probe = CountingFiles()
@@ -343,7 +347,7 @@ def test_a_node_with_a_damaged_log_can_be_wiped(tmp_path):
     directory.close()
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.slow
 @pytest.mark.parametrize("repeat", [True, False], ids=["and repeated", "and the node started"])
 def test_killed_at_any_call_of_a_wipe_it_is_finished_once(repeat, tmp_path):
     used(tmp_path / "original").close()
@@ -422,7 +426,7 @@ def test_a_symbolic_link_is_not_brought_back(directory):
         directory.restore_retired("retired-1")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_killed_at_any_call_of_an_undo_it_is_finished_or_had_not_begun(tmp_path):
     directory = used(tmp_path / "original")
     retired = directory.wipe(BARRIER, "rejoin")

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -87,6 +88,7 @@ def test_a_batch_has_the_records_of_its_single_entries(number, kind, datas):
     assert singles == decode_records(b"".join(single.record for single in singles))
 
 
+@pytest.mark.slow
 @given(damaged(SEGMENT))
 @settings(max_examples=examples(400))
 def test_a_damaged_segment_never_yields_an_entry_that_was_not_written(data):
@@ -110,6 +112,7 @@ def test_random_bytes_as_a_segment_are_understood_or_refused(data):
         return
 
 
+@pytest.mark.slow
 @given(damaged(SEGMENT), st.booleans())
 @settings(max_examples=examples(200))
 def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
@@ -119,6 +122,7 @@ def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
         return
 
 
+@pytest.mark.slow
 @given(damaged(SNAPSHOT))
 @settings(max_examples=examples(400))
 def test_a_damaged_snapshot_is_refused(data):

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged
+from raft_engine.storage.directory.private_directory import check_private
 from raft_engine.storage.files import Files
 from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, holder_of
 from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_data_directory
@@ -195,7 +196,7 @@ def test_a_lost_vote_offers_way_b_only(name, directory):
     assert [kind for _, kind in kinds(report)] == ["lost_vote"]
     steps = "\n".join(report["next"])
     assert f"mv {directory} {directory}.lost" in steps
-    assert f"raftctl rejoin-node {'NODE' if name == 'identity.json' else 1} --blank" in report["next"]
+    assert f"raftctl rejoin-node {'NODE' if name == 'identity.json' else 1}" in report["next"]
     assert "--stopped" not in steps
 
 
@@ -204,7 +205,7 @@ def test_with_vote_and_entries_lost_the_way_is_b(directory, segment):
     overwrite(directory / "hard_state", 0, bytes(8192))
     report = describe(directory)
     assert {kind for _, kind in kinds(report)} == {"lost_vote", "lost_entries"}
-    assert "raftctl rejoin-node 1 --blank" in report["next"]
+    assert "raftctl rejoin-node 1" in report["next"]
 
 
 def test_a_snapshot_with_a_damaged_body_can_be_made_again(directory):
@@ -258,7 +259,7 @@ def test_a_file_that_the_disk_does_not_give_out_is_unreadable_not_lost(directory
     really = os.pread
 
     def failing(descriptor, count, offset):
-        if Path(f"/proc/self/fd/{descriptor}").readlink() == segment:
+        if Path(f"/proc/self/fd/{descriptor}").samefile(segment):
             raise OSError(5, "Input/output error", str(segment))
         return really(descriptor, count, offset)
 
@@ -474,3 +475,9 @@ def test_a_wipe_takes_the_note_along_and_its_undo_brings_it_back(noted):
     directory.close()
     with pytest.raises(Damaged, match="entry 77"):
         open_dir(noted)
+
+
+def test_a_fresh_volume_may_become_a_data_directory(tmp_path):
+    (tmp_path / "volume/lost+found").mkdir(parents=True)
+    (tmp_path / "volume").chmod(0o755)
+    assert check_private(tmp_path / "volume", Files()) == 0o755

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.storage.directory.misplaced_data import data_elsewhere
+from raft_engine.storage.directory.misplaced_data import data_elsewhere, directories_beside
 from raft_engine.types.ids import NodeId
 from tests.storage.data_dirs import open_dir, used
 
@@ -20,6 +20,7 @@ def look(path: Path, fstab: Path = NO_FSTAB) -> str:
 @pytest.fixture
 def releases(tmp_path: Path) -> Path:
     """`current` leads to the second release, the data is in the first one."""
+    tmp_path = tmp_path.resolve()
     (tmp_path / "releases" / "2").mkdir(parents=True)
     (tmp_path / "releases" / "1").mkdir()
     used(tmp_path / "releases" / "1" / "data" / "n1").close()
@@ -35,6 +36,13 @@ def test_a_directory_that_is_a_link_itself_is_followed_as_well(releases):
     (releases / "n1").symlink_to("releases/2/data")
     (releases / "releases" / "1" / "data" / "n1").rename(releases / "releases" / "2" / "found")
     assert f"{releases}/releases/2/found holds data" in look(releases / "n1")
+
+
+def test_a_link_and_its_target_are_one_directory(tmp_path):
+    for name in ("volume", "copy"):
+        used(tmp_path / name).close()
+    (tmp_path / "data").symlink_to("volume")
+    assert directories_beside(tmp_path / "data", "demo", NodeId(1)) == [tmp_path / "copy"]
 
 
 def test_without_a_link_other_directories_are_no_hint(releases):

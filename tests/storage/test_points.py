@@ -31,10 +31,11 @@ def node_after(*calls) -> StartedNode:
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [
-        pytest.param(script, id=script.name, marks=() if script.name == "install a file" else pytest.mark.exhaustive)
+        pytest.param(script, id=script.name, marks=() if script.name == "install a file" else pytest.mark.full)
         for script in POINT_SCRIPTS
     ],
 )

@@ -293,4 +293,4 @@ def test_a_file_of_the_directory_that_is_a_link_is_not_followed(node: Path, tmp_
 
 def test_a_data_directory_that_cannot_be_created_has_its_own_hint(tmp_path):
     error = storage_failed(OSError(errno.EACCES, "Permission denied"), "opening the data directory", tmp_path / "none")
-    assert "choose another data_dir" in str(error)
+    assert "choose another data directory" in str(error)

@@ -107,6 +107,7 @@ def test_a_start_reads_no_records_but_those_of_the_newest_segment(tmp_path):
     assert files.read_bytes[newest.name] > SEGMENT_BYTES
 
 
+@pytest.mark.slow
 def test_with_or_without_indexes_the_state_is_the_same(tmp_path):
     entries = filled(tmp_path)
     log = open_log(tmp_path)
@@ -131,6 +132,7 @@ def test_an_index_written_when_sealing_and_one_made_at_a_start_are_the_same_byte
     assert [path.read_bytes() for path in indexes(tmp_path)] == written
 
 
+@pytest.mark.slow
 def test_the_same_is_true_of_a_segment_that_was_cut_and_sealed_again(tmp_path):
     filled(tmp_path)
     log = open_log(tmp_path)
@@ -187,7 +189,7 @@ def test_a_damaged_index_is_made_again_from_the_records(at, tmp_path):
     assert path.read_bytes() == whole
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_with_any_byte_of_an_index_flipped_the_log_is_the_same(tmp_path):
     entries = filled(tmp_path, 120)
     path = indexes(tmp_path)[0]
@@ -234,6 +236,7 @@ def test_an_index_that_promises_more_records_than_fit_is_not_believed(tmp_path):
     assert read_by_a_start(tmp_path) == entries
 
 
+@pytest.mark.slow
 def test_the_index_of_another_segment_is_not_believed(tmp_path):
     entries = filled(tmp_path)
     first, second, *_ = indexes(tmp_path)
@@ -241,6 +244,7 @@ def test_the_index_of_another_segment_is_not_believed(tmp_path):
     assert read_by_a_start(tmp_path) == entries
 
 
+@pytest.mark.slow
 def test_an_index_from_before_a_truncation_is_not_believed(tmp_path):
     """As a program leaves it that does not know indexes: it cuts segments and leaves the indexes
     where they are.
@@ -261,6 +265,7 @@ def test_an_index_from_before_a_truncation_is_not_believed(tmp_path):
     log.close()
 
 
+@pytest.mark.slow
 def test_an_index_that_misleads_is_found_out_by_the_first_read_and_removed(tmp_path):
     entries = filled(tmp_path)
     segment = segments(tmp_path)[0]
@@ -340,7 +345,7 @@ def test_rot_in_a_sealed_segment_is_found_when_it_is_read(tmp_path):
     log.close()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_rot_in_any_byte_of_a_sealed_segment_is_found_by_verifying(tmp_path):
     filled(tmp_path)
     segment = segments(tmp_path)[1]

@@ -73,6 +73,7 @@ class SameSalt(Files):
 # --- a write cut short ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_record_cut_short_at_any_byte_is_dropped_and_reported(tmp_path, caplog):
     entries = killed(tmp_path / "original", 5)
     path = segments(tmp_path / "original")[0]
@@ -96,6 +97,7 @@ def test_a_record_cut_short_at_any_byte_is_dropped_and_reported(tmp_path, caplog
         shutil.rmtree(copy)
 
 
+@pytest.mark.slow
 def test_a_file_cut_short_at_any_byte_of_its_last_record_is_repaired(tmp_path):
     entries = killed(tmp_path / "original", 3)
     content = segments(tmp_path / "original")[0].read_bytes()
@@ -416,7 +418,7 @@ def test_a_sync_with_nothing_to_do_does_nothing(log, files):
 # --- readers beside the writer --------------------------------------------------------------------
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_reader_never_sees_old_and_new_entries_mixed(tmp_path):
     log = open_log(tmp_path)
     write(log, [entry(1, index, b"x" * 20) for index in range(1, 60)])

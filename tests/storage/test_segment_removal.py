@@ -40,6 +40,7 @@ def filled(directory: Path, files: Files | None = None, **options) -> SegmentLog
     return log
 
 
+@pytest.mark.slow
 def test_writes_go_on_while_purged_segments_are_removed(tmp_path, endless_pauses):
     files = Held()
     log = filled(tmp_path, files)

@@ -152,6 +152,7 @@ def test_damage_within_the_budget_refuses_the_start_with_entry_file_and_byte(tmp
     assert "rejoin-node" in caught.value.hint
 
 
+@pytest.mark.slow
 def test_the_budget_is_spent_on_the_newest_segments_first(tmp_path):
     sealed = filled(tmp_path)[:-1]
     flip(sealed[-3], 700)
@@ -160,6 +161,7 @@ def test_the_budget_is_spent_on_the_newest_segments_first(tmp_path):
         open_log(tmp_path, verified_bytes=3 * SEGMENT_BYTES)
 
 
+@pytest.mark.slow
 def test_what_the_start_has_verified_is_not_read_again_beside_the_running_log(tmp_path):
     sealed = filled(tmp_path)[:-1]
     files = Gate()
@@ -173,6 +175,7 @@ def test_what_the_start_has_verified_is_not_read_again_beside_the_running_log(tm
     log.close()
 
 
+@pytest.mark.slow
 def test_an_index_that_says_something_else_of_whole_records_is_made_again_by_the_start(tmp_path):
     paths = filled(tmp_path)
     right, wrong = index_path(paths[0]).read_bytes(), wrong_index(paths[0])
@@ -199,6 +202,7 @@ def noted(tmp_path: Path) -> tuple[Path, Damaged]:
     return tmp_path, caught.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verified_bytes", [0, 1 << 20])
 def test_every_later_start_refuses_and_names_entry_file_and_byte(noted, verified_bytes):
     directory, found = noted
@@ -210,6 +214,7 @@ def test_every_later_start_refuses_and_names_entry_file_and_byte(noted, verified
         assert "rejoin-node" in error.hint
 
 
+@pytest.mark.slow
 def test_damage_found_beside_the_running_log_is_recorded_before_it_is_reported(tmp_path):
     paths = filled(tmp_path)
     flip(paths[1], 700)
@@ -226,6 +231,7 @@ def test_damage_found_beside_the_running_log_is_recorded_before_it_is_reported(t
     assert [paths[1].name] == [note.segment for note in notes]
 
 
+@pytest.mark.slow
 def test_the_note_goes_with_a_segment_that_is_purged_meanwhile(noted):
     directory, found = noted
     note = (directory / "log" / NOTE_NAME).read_bytes()
@@ -239,6 +245,7 @@ def test_the_note_goes_with_a_segment_that_is_purged_meanwhile(noted):
     assert not (directory / "log" / NOTE_NAME).exists()
 
 
+@pytest.mark.slow
 def test_the_first_damage_that_was_found_stays_noted(noted):
     directory, _ = noted
     first = load_note(directory / "log", Files())
@@ -253,6 +260,7 @@ def test_the_first_damage_that_was_found_stays_noted(noted):
     assert first == load_note(directory / "log", Files())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "error"),
     [(b"", Damaged), (b'{"format":1}', Damaged), (b'{"format":2,"checksum":"","damage":{}}', NewerFormat)],
@@ -264,6 +272,7 @@ def test_a_note_that_cannot_be_read_refuses_too(noted, content, error):
         open_log(directory)
 
 
+@pytest.mark.slow
 def test_every_byte_of_the_note_counts(noted):
     directory, _ = noted
     path = directory / "log" / NOTE_NAME

@@ -202,6 +202,7 @@ def test_an_announced_size_takes_no_space(snapshots, tmp_path):
     assert (snapshots.rejection.lacks_space, (tmp_path / "snapshots" / "receiving.tmp").stat().st_size) == (True, 0)
 
 
+@pytest.mark.slow
 def test_a_chunk_of_any_size_is_written_in_parts_that_readers_accept(snapshots):
     huge = bytes(range(256)) * (CHUNK_BYTES_MAX // 256) + b"end"
     found = list(snapshots.open(build(snapshots, 10, [b"before", huge, b"after"])))

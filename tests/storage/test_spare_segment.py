@@ -59,3 +59,21 @@ def test_closing_waits_for_no_rests(tmp_path, files, endless_pauses):
     spare.prepare()
     spare.close()
     assert (tmp_path / spare_segment.NAME).stat().st_size == SIZE
+
+
+def test_an_unfinished_file_frees_only_what_was_written(tmp_path, files, endless_pauses):
+    spare = SpareSegment(tmp_path, SIZE, files)
+    spare.prepare()
+    assert (spare.drop(), [*tmp_path.glob("spare*")]) == (PIECE_BYTES, [])
+    files.close(spare.take(tmp_path / "segment", b"header"))
+    assert (tmp_path / "segment").stat().st_size == SIZE
+
+
+def test_a_nearly_full_disk_gets_no_file_before_it_is_needed(tmp_path, files):
+    files.free_bytes = lambda _: SIZE + 1
+    spare = SpareSegment(tmp_path, SIZE, files)
+    spare.prepare()
+    spare._wait()
+    assert files.seen == []
+    files.close(spare.take(tmp_path / "segment", b"header"))
+    assert (tmp_path / "segment").stat().st_size == SIZE

@@ -80,6 +80,7 @@ def machines(tmp_path):
         machine.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "one segment", "small segments"])
 @pytest.mark.parametrize("case", LOG_CASES, ids=lambda case: case.__name__)
 def test_a_log_keeps_the_contract(case, kind, tmp_path):
@@ -113,6 +114,7 @@ def test_a_snapshot_goes_from_any_store_to_any_other(source, target, tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_the_suite_runs_without_pytest_and_counts_its_cases(machines):
     cases = [LOG_CASES, SNAPSHOT_CASES, STATE_MACHINE_CASES, START_CASES]
     assert sum(map(len, cases)) == run_suite(
@@ -121,7 +123,7 @@ def test_the_suite_runs_without_pytest_and_counts_its_cases(machines):
 
 
 def test_the_five_lines_of_the_documentation_run(tmp_path):
-    text = (Path(__file__).parents[2] / "docs/extending.md").read_text("utf-8")
+    text = (Path(__file__).parents[2] / "docs/api-testing.md").read_text("utf-8")
     [example] = [block for block in text.split("```python\n")[1:] if "run_suite" in block]
     exec(example.partition("```")[0], {})
 
@@ -250,6 +252,7 @@ def test_the_suite_says_in_which_case_a_store_raises():
     assert failed.value.__notes__ == ["in the case: a saved vote is read back"]
 
 
+@pytest.mark.slow
 def test_the_suite_finds_a_log_that_keeps_only_what_was_closed():
     with pytest.raises(AssertionError):
         run_suite(lambda: LosesWhatIsNotClosed().open)

@@ -11,9 +11,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
-from raft_engine.storage.files import Files
+from raft_engine.storage.disk_calls import RecordedFiles
+from raft_engine.storage.files import Files, open_file
 
 FILE_NAME: Final = "audit.jsonl"
 FILE_BYTES: Final = 16 * 1024 * 1024
@@ -32,7 +33,7 @@ class AuditFile:
 
     def __init__(self, directory: Path, files: Files | None = None, file_bytes: int = FILE_BYTES) -> None:
         self._path = directory / FILE_NAME
-        self._files = files or Files()
+        self._files = cast("Files", RecordedFiles(files or Files(), self._path))
         self._file_bytes = file_bytes
 
     def append(self, line: bytes) -> None:
@@ -61,16 +62,13 @@ class AuditFile:
             OSError: A system call failed.
         """
         for path in filter(self._files.exists, map(self._numbered, range(FILES_KEPT))):
-            file = self._files.open(path, write=False)
-            try:
+            with open_file(self._files, path, write=False) as file:
                 end, rest = self._files.size(file), b""
                 while end:
                     start = max(0, end - _READ_BYTES)
                     rest, *lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")
                     yield from filter(None, reversed(lines if start else [rest, *lines]))
                     end = start
-            finally:
-                self._files.close(file)
 
     def _move_older(self) -> None:
         """Rename each file to the next number. The oldest file is replaced."""

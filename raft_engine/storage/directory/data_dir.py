@@ -26,6 +26,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.deployment import command_line
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
@@ -360,7 +361,7 @@ class DataDir:
             raise StorageError(
                 f"{name} holds the data of this node from before it joined another cluster",
                 path=str(self.path),
-                hint=f"stop the process, then raft-engine restore --config node.toml --retired {name}",
+                hint=f"stop the process, then {command_line('raft-engine restore --config node.toml --retired', name)}",
             )
         aside, self._identity = bring_back(self.path, name, self._files)
         return aside

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.files import Files, open_file
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.log_id import LogId
@@ -39,10 +40,11 @@ def save_contact(directory: Path, contact: Contact, files: Files) -> None:
     """
     path = directory / FILE_NAME
     building = path.with_name(f"{FILE_NAME}.tmp")
-    with open_file(files, building, create=True) as descriptor:
-        files.cut(descriptor, 0)
-        files.pwrite(descriptor, msgspec.json.encode(contact), 0)
-    files.rename(building, path)
+    with DiskCall(path):
+        with open_file(files, building, create=True) as descriptor:
+            files.cut(descriptor, 0)
+            files.pwrite(descriptor, msgspec.json.encode(contact), 0)
+        files.rename(building, path)
 
 
 def load_contact(directory: Path, files: Files) -> Contact | None:

@@ -40,26 +40,29 @@ def holds_data(path: Path, cluster: str, node_id: NodeId) -> bool:
     return False
 
 
-def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FSTAB) -> str:
+def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FSTAB, *, is_member: bool = False) -> str:
     """Return a sentence that says where the data of a node with an empty directory is, or "" if
     there is no sign of data elsewhere.
 
     Args:
         path: the configured data directory, with its links unresolved.
+        is_member: the node is to rejoin its cluster, and forms no new one. A directory whose name ends with
+            `.lost` is then no sign, because the operator has given it up.
     """
     path = path.absolute()
     volume = _not_mounted(path, fstab)
     if volume is not None:
         return f"{path} is empty, and the volume {volume} is not mounted although {fstab} lists it"
     for candidate in _candidates(path):
-        if holds_data(candidate, cluster, node_id):
+        if not (is_member and candidate.suffix == ".lost") and holds_data(candidate, cluster, node_id):
             return f"{path} is empty, but {candidate} holds data of node {node_id} of cluster {cluster!r}"
     return ""
 
 
 def directories_beside(path: Path, cluster: str, node_id: NodeId) -> list[Path]:
-    """Return the other directories near `path` that hold data of the same node."""
-    return [candidate for candidate in _candidates(path.absolute()) if holds_data(candidate, cluster, node_id)]
+    """Return the other directories near `path` that hold data of the same node, each under one name."""
+    found = {other.resolve(): other for other in _candidates(path.absolute()) if holds_data(other, cluster, node_id)}
+    return [other for real, other in found.items() if real != path.resolve()]
 
 
 def _candidates(path: Path) -> Iterator[Path]:
@@ -88,6 +91,7 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
         if len(fields) < 4 or line.lstrip().startswith("#") or "noauto" in fields[3].split(","):
             continue
         point = Path(fields[1].replace("\\040", " "))
-        if point.is_absolute() and real.is_relative_to(point) and not os.path.ismount(point):
+        is_on_path = real.is_relative_to(point) or path.is_relative_to(point)
+        if point.is_absolute() and is_on_path and not os.path.ismount(os.path.realpath(point)):
             return point
     return None

@@ -11,7 +11,7 @@ Described in docs/disaster.md.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,6 +30,7 @@ from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
 from raft_engine.types.vote import Vote
 
@@ -54,13 +55,14 @@ class StateKind(NamedTuple):
 
     `name` is the name of the kind in backups. `as_of` returns a state with a different last entry.
     If `build` is set, a new cluster begins with a point (a checkpoint snapshot) instead of a full
-    snapshot.
+    snapshot. `machine` says which logs the state machine may apply.
     """
 
     name: str
     open: OpenMachine
     as_of: Callable[[LogId, Iterable[bytes]], Iterable[bytes]] = lambda _last, chunks: chunks
     build: Build | None = None
+    machine: MachineKind = MachineKind.KEY_VALUE
 
 
 def begin_cluster(
@@ -89,12 +91,9 @@ def begin_cluster(
     try:
         membership = uniform([PeerId(identity.node_id, identity.incarnation)], {identity.node_id: address})
         _save_hard_state(incoming, HardState(Vote(base.term, identity.node_id, committed=False)), files)
-        log = SegmentLog(incoming, files=files, prepare_ahead=False)
-        try:
+        with closing(SegmentLog(incoming, files=files, prepare_ahead=False)) as log:
             log.reset(base)
             log.sync()
-        finally:
-            log.close()
         _build_snapshot(incoming, base, StoredMembership(base, membership), source, files, build)
         begun = msgspec.structs.replace(
             identity, bootstrap_state=BootstrapState.STARTED, membership=membership, log_created=True
@@ -129,12 +128,9 @@ def join_cluster(path: Path, identity: Identity, files: Files) -> str:
 
 def _save_hard_state(incoming: Path, value: HardState, files: Files) -> None:
     generation = new_generation(files)
-    hard_state = HardStateFile(incoming, files)
-    try:
+    with closing(HardStateFile(incoming, files)) as hard_state:
         hard_state.save(value, Generations(generation))
         hard_state.sync()
-    finally:
-        hard_state.close()
     write_generation(incoming, generation, files)
 
 
@@ -143,8 +139,7 @@ def _build_snapshot(
 ) -> None:
     scratch = incoming / _SCRATCH_NAME
     files.mkdir(scratch)
-    snapshots = SnapshotFiles(incoming, files=files)
-    try:
+    with closing(SnapshotFiles(incoming, files=files)) as snapshots:
         if build is not None:
             files.mkdir(incoming / STATE_MACHINE_DIRECTORY)
             size_bytes = build(incoming / STATE_MACHINE_DIRECTORY, source(scratch), base, files)
@@ -153,6 +148,4 @@ def _build_snapshot(
             meta = snapshots.build(base, membership, source(scratch))
             for _chunk in snapshots.open(meta):  # verifies the written snapshot
                 pass
-    finally:
-        snapshots.close()
     remove_tree(scratch, files)

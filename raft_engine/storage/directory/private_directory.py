@@ -68,16 +68,16 @@ def check_private(directory: Path, files: Files) -> int:
     """
     owner, mode = files.owner_and_mode(directory)
     if not stat.S_ISDIR(mode):
-        raise WrongDirectory("the data directory is not a directory", path=str(directory), hint="correct data_dir")
+        raise WrongDirectory("the data directory is not a directory", path=str(directory), hint="correct its path")
     if owner != os.geteuid():
         raise WrongDirectory(
             f"the data directory belongs to user {owner}, this process runs as user {os.geteuid()}",
             path=str(directory),
             hint=f"run this command as the owner: sudo -u '#{owner}' …; if no service of that user needs the directory: "
             f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, "
-            "set data_dir to a new directory inside it",
+            "use a new directory inside it",
         )
-    others = {name for name in files.names(directory) if not is_audit_file(name)}
+    others = {name for name in files.names(directory) if not is_audit_file(name)} - {"lost+found"}
     is_ours = files.exists(directory / FILE_NAME) or others <= _OF_A_FIRST_START
     if mode & _OTHERS and not is_ours:
         raise _open_to_others(directory, mode)

@@ -14,7 +14,7 @@ Described in docs/rejoin.md.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -362,12 +362,9 @@ def _kept(path: Path, files: Files) -> tuple[HardState, Generations]:
 
 
 def _save(path: Path, recovery: Recovery | None, stored: Generations, files: Files) -> None:
-    hard_state = HardStateFile(path, files)
-    try:
+    with closing(HardStateFile(path, files)) as hard_state:
         hard_state.save(msgspec.structs.replace(hard_state.value, recovery=recovery), stored)
         hard_state.sync()
-    finally:
-        hard_state.close()
 
 
 def _make_directory(directory: Path, files: Files) -> None:

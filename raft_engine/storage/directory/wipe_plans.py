@@ -3,7 +3,22 @@
 A plan is stored before the operation, so that the operation can be completed after a crash. A plan
 is also stored beside retired data, so that the data can be restored.
 
-`wipe` executes the plans, and docs/internals/formats.md describes the files.
+`wipe` executes the plans. `wipe.json` and `restore.json` have these fields:
+
+- `retired`: the directory of the retired data: `retired-` and a time in UTC, with `-2`, `-3` … if it is
+  taken.
+- `recovery`: the new value of the hard state's recovery field: `{until, reason}`. After an undo, the
+  value may also be null.
+- `before`, only in `wipe.json`: the previous value of the hard state's recovery field, or null.
+- `retires`, only in `wipe.json`: the generation of the log that is set aside. It is empty if that log
+  may never come back.
+- `aside`, only in `restore.json`: the directory to which the current data is moved.
+- `parts`, only in `restore.json`: which of `log`, `snapshots`, `sm` come back.
+- `generation`: the generation of the log that is in place afterwards.
+- `retired_before`: the hard state's `retired` before the wipe.
+
+When a wipe is complete, its `wipe.json` moves into the directory of the retired data as `retired.json`.
+Version 0.1.0 kept the name `wipe.json`, and wrote no generations.
 """
 
 from __future__ import annotations

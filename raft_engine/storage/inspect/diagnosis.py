@@ -15,7 +15,10 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, Final
 
+from raft_engine.common.deployment import SAVED_KEYS, command_line, here
+from raft_engine.common.service_layout import SERVICE
 from raft_engine.errors import NewerFormat, StorageError
+from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership
 
@@ -95,27 +98,37 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     """
     kinds, parts = {Kind(problem["kind"]) for problem in problems}, {problem["part"] for problem in problems}
     node = str(node_id) if node_id is not None else "NODE"
-    place = quote(str(directory))
+    place, file, sudo = quote(str(directory)), "FILE", ""
+    move_away = f"mv {place} {place}.lost"
+    start, start_stopped = command_line("raft-engine serve --config node.toml"), command_line(SERVE_STOPPED)
+    if here().is_service:  # its directory may be a link or a mount point, and its unit stays up on damage
+        place, file, sudo = quote(str(directory.resolve())), SAVED_KEYS, "sudo "
+        move_away = "sudo sh -c " + quote(
+            f"systemctl stop {SERVICE} && mkdir -m 700 {place}.lost && mv {place}/* {place}.lost"
+        )
+        start = start_stopped = f"sudo systemctl start {SERVICE}"
     if Kind.UNREADABLE in kinds:
         return [
             "find the cause first: check the mounts, the owner and mode of the files, and the kernel log (dmesg)",
-            f"then repeat: raft-engine inspect {place}",
+            f"then repeat: {command_line('raft-engine inspect', directory)}",
         ]
     if Kind.NEWER_FORMAT in kinds:
         return ["install the version that wrote this directory, or a later one"]
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE.value}:
         return [
-            f"stop the node, then: mv {place}/sm {place}/sm.bad",
+            f"stop the node, then: {sudo}mv {place}/sm {place}/sm.bad",
             "start it: the state machine is rebuilt from the full snapshot and the log",
         ]
     restore = [
-        f"save the intact keys: raft-engine backup {place} FILE --skip-damaged",
-        "then restore that or an earlier backup: raft-engine new-cluster --config node.toml --from FILE",
+        f"save the intact keys: {command_line('raft-engine backup', directory, file, '--skip-damaged')}",
+        f"then restore that or an earlier backup: {command_line('raft-engine new-cluster --config node.toml --from', file)}",
     ]
     voters = () if membership is None or membership.allows_rejoin else membership.voter_ids()
     if voters and (node_id is None or node_id in voters):
         if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT.value}:
-            return [f"after the next write, replace the snapshot of the running node: raftctl snapshot --node {node}"]
+            return [
+                f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"
+            ]
         if len(voters) == 1:
             return ["this node is the only voter, so no other voter has its data:", *restore]
         return [
@@ -125,14 +138,14 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     if Kind.LOST_VOTE in kinds:
         return [
             "the vote is lost, so the node has to return with an empty directory:",
-            f"mv {place} {place}.lost, and keep that until the cluster is healthy again",
-            "start the node with an empty directory: raft-engine serve --config node.toml",
-            f"raftctl rejoin-node {node} --blank",
+            f"{move_away}, and keep that until the cluster is healthy again",
+            f"start the node with an empty directory: {start}",
+            f"raftctl rejoin-node {node}",
         ]
     if Kind.LOST_ENTRIES in kinds:
         return [
             "the vote is intact, and the node gets the rest from the other nodes:",
-            "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
+            f"start the process with its engine stopped: {start_stopped}",
             f"raftctl rejoin-node {node}",
             *([f"if no other node has the data, {restore[0]}", restore[1]] if Part.STATE_MACHINE.value in parts else []),
         ]

@@ -156,6 +156,14 @@ def describe(
     return report
 
 
+def log_problems(path: Path) -> list[str]:
+    """Read the whole log of a data directory from disk, and return what is wrong with it. The node may be running."""
+    inspection = _Inspection(path, lambda _count, _name: None)
+    inspection.stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
+    inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
+    return [problem["message"] for problem in inspection.problems]
+
+
 class _Sealed(NamedTuple):
     """A segment that is followed by another segment."""
 

@@ -33,7 +33,7 @@ def remove_segment(files: Files, path: Path) -> None:
 
 
 class SegmentRemoval:
-    """Removes segments for the log's writer, which is the only user. No later segment may have the
+    """Removes segments for the log's writer. No later segment may have the
     name of a segment that is removed here.
 
     Args:
@@ -69,11 +69,15 @@ class SegmentRemoval:
     def finish(self) -> None:
         """Return when everything is removed."""
         self._hurry.set()
+        self.wait(None)
+        self._hurry.clear()
+
+    def wait(self, timeout_s: float | None) -> None:
+        """Wait until everything is removed at the usual pace. Any thread may call this."""
         with self._gate:
             thread = self._thread
         if thread is not None:
-            thread.join()
-        self._hurry.clear()
+            thread.join(timeout_s)
 
     def _run(self) -> None:
         pacer = Pacer(self._hurry)

@@ -12,6 +12,11 @@ an incomplete write is not mistaken for a part of the batch, and without a seal 
 The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored. The
 recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
 problem.
+
+The last seal may share its sector with the last records, so corruption of that whole sector destroys
+both. The log's marks then still say what was durable when they were last written, which happens at each
+new segment, purge, truncation and stop. The loss of later entries looks like an interrupted write, but
+the leader notices that the node's log has become shorter.
 """
 
 from __future__ import annotations

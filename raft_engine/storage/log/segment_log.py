@@ -32,7 +32,8 @@ from zlib import crc32
 import msgspec
 
 from raft_engine.errors import Damaged, RaftError, StorageFailed
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.disk_calls import DiskCall
+from raft_engine.storage.files import Files, SyncError, disk_errors, storage_failed
 from raft_engine.storage.hard_state import HardStateFile
 from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
@@ -89,7 +90,8 @@ second, and covers a log that is purged regularly.
 """
 _SPARE_WHEN_FILLED: Final = 4
 """The next segment is prepared when a quarter of the active segment is used. That is early enough,
-and a log that stays small never prepares a segment.
+and a log that stays small never prepares a segment. After `free_space`, the next segment is prepared
+only when a quarter is left, so that the next write does not take the space again.
 """
 
 _logger = logging.getLogger("raft_engine.storage")
@@ -150,6 +152,9 @@ class SegmentLog:
         """
         self.directory = directory / LOG_DIRECTORY
         self.failure: StorageFailed | None = None
+        self.removed_bytes = 0
+        """The total size of the purged segments that were not kept for reuse."""
+        self._unwanted_upto = -1
         self._files = files or Files()
         self._segment_bytes = segment_bytes
         self._prepare_ahead = prepare_ahead
@@ -189,7 +194,8 @@ class SegmentLog:
         return self._hard_state.value
 
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
-        return self._reader.read(after, upto, bytes_max)
+        with DiskCall(self.directory):
+            return self._reader.read(after, upto, bytes_max)
 
     def verify(self) -> None:
         """Verify the full segments that exceeded the budget of the start.
@@ -214,6 +220,22 @@ class SegmentLog:
         """Run `verify` in a thread, and call `on_failure` if something is damaged."""
         if self._prepare_ahead:
             self._verification.begin(on_failure)
+
+    def free_space(self, upto: int, wait_s: float) -> int:
+        """Delete the spare files, and return their size in bytes. May be called in any thread at any time.
+
+        Args:
+            upto: No segment that ends at or before this index is kept for reuse, even if it is purged later.
+            wait_s: How long to wait for the removal of purged segments.
+
+        Raises:
+            StorageFailed: A file could not be deleted. The log remains usable.
+        """
+        self._unwanted_upto = max(self._unwanted_upto, upto)
+        with disk_errors("deleting the spare files of the log", self.directory):
+            size = self._spare.drop()
+        self._removal.wait(wait_s)
+        return size
 
     # --- writing (one thread) ---------------------------------------------------------------------
 
@@ -253,7 +275,8 @@ class SegmentLog:
         """
         if (failure := serve()) is not None:
             step, number = failure
-            raise storage_failed(OSError(number, os.strerror(number)), f"log {step}", self.directory)
+            kind = SyncError if step == "sync" else OSError
+            raise storage_failed(kind(number, os.strerror(number)), f"log {step}", self.directory)
         if self._lent is not None:
             self._lent.note_durable()
             self._last = self._lent.last
@@ -349,8 +372,9 @@ class SegmentLog:
         before this method must be called again.
         """
         active = self._segments[-1]
-        if active.end * _SPARE_WHEN_FILLED <= active.size:
-            return active.size // _SPARE_WHEN_FILLED
+        quarter = active.size // _SPARE_WHEN_FILLED
+        if active.end <= (due := active.size - quarter if self._spare.is_dropped else quarter):
+            return due
         if self._prepare_ahead:
             self._spare.prepare()
         return active.size
@@ -412,10 +436,10 @@ class SegmentLog:
         salt = self._files.random_bits(32)
         # an earlier release drops the owner from the marks, but not from the segments
         owner = self._marks.owner or max((each.header.owner for each in self._segments), default=0) or salt
-        header = SegmentHeader(LogIndex(self._last.index + 1), self._last, owner << 32 | salt, self._spare.is_reused)
-        path = self._segment_path(header.first_index)
-        encoded = encode_segment_header(header)
-        descriptor = self._spare.take(path, encoded)
+        with self._spare.lock:
+            header = SegmentHeader(LogIndex(self._last.index + 1), self._last, owner << 32 | salt, self._spare.is_reused)
+            path = self._segment_path(header.first_index)
+            descriptor = self._spare.take(path, encode_segment_header(header))
         segment = Segment(path, header, self._files.size(descriptor))
         segment.descriptor, segment.durable = descriptor, segment.end
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
@@ -487,10 +511,14 @@ class SegmentLog:
         """Keep some of the files for later segments, and remove the other files, newest first."""
         unwanted: list[Path] = []
         for segment in reversed(segments):
-            if self._spare.keep(segment.path, max(segment.size, segment.end)):
+            size = max(segment.size, segment.end)
+            with self._spare.lock:
+                is_kept = segment.last_index > self._unwanted_upto and self._spare.keep(segment.path, size)
+            if is_kept:
                 self._unlink_index(segment)
             else:
                 unwanted.append(segment.path)
+                self.removed_bytes += size
             self._close(segment)
         if segments:
             self._files.fsync_dir(self.directory)

@@ -17,11 +17,13 @@ logs.
 from __future__ import annotations
 
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 from raft_engine.common.pacer import Pacer
 from raft_engine.storage.files import Files, open_file
+from raft_engine.storage.gradual_delete import unname
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
 
 NAME: Final = "spare"
@@ -36,10 +38,16 @@ PIECE_BYTES: Final = 1024 * 1024
 
 class SpareSegment:
     """Holds the files for the next segments: purged segments, or one zero-filled file that a
-    separate thread prepares. Only the log's writer uses this class.
+    separate thread prepares. Any thread may call `drop`. Everything else is for the log's writer.
+
+    Attributes:
+        lock: The writer holds it for `keep`, and from `is_reused` to the end of `take`.
+        is_dropped: `drop` was called since the last `take`.
     """
 
     def __init__(self, directory: Path, size: int, files: Files) -> None:
+        self.lock = threading.Lock()
+        self.is_dropped = self._is_closed = self._is_cancelled = False
         self._files = files
         self._size = size
         self._path = directory / NAME
@@ -73,14 +81,16 @@ class SpareSegment:
     def prepare(self) -> None:
         """Begin to prepare a file, unless a file is ready or is being prepared."""
         if not self._old and self._thread is None and not self._files.exists(self._path):
-            self._hurry.clear()
-            self._thread = threading.Thread(target=self._make_quietly, name="raft-log-spare", daemon=True)
-            self._thread.start()
+            with self.lock:
+                self._hurry.clear()
+                self._thread = threading.Thread(target=self._make_quietly, name="raft-log-spare", daemon=True)
+                self._thread.start()
 
     def take(self, target: Path, header: bytes) -> int:
         """Rename the prepared file to `target`, write `header` at its beginning, and return the
         open file. The file is durable when this method returns.
         """
+        self.is_dropped = False
         source = self._old.pop(0) if self._old else self._zeros()
         descriptor = self._files.open(source)
         try:
@@ -93,8 +103,33 @@ class SpareSegment:
             raise
         return descriptor
 
+    def drop(self) -> int:
+        """Delete all files, and return their size in bytes.
+
+        Only the names are removed under the lock, so the writer does not wait while the disk frees the blocks.
+        No file is truncated, because a power failure may bring its name back.
+
+        Raises:
+            OSError: A system call failed.
+        """
+        size = 0
+        with ExitStack() as unnamed, self.lock:
+            if self._is_closed:  # the directory may belong to another log by now
+                return 0
+            self._is_cancelled = True  # zeros that are written from now on would count as freed space
+            self._wait()
+            self.is_dropped, self._is_cancelled = True, False
+            for path in filter(self._files.exists, [*self._old, self._path, self._building]):
+                descriptor = unname(self._files, path)
+                unnamed.callback(self._files.close, descriptor)
+                self._old = [other for other in self._old if other != path]
+                size += self._files.size(descriptor)
+        return size
+
     def close(self) -> None:
-        self._wait()
+        with self.lock:
+            self._is_closed = True
+            self._wait()
 
     def _zeros(self) -> Path:
         self._wait()
@@ -110,7 +145,9 @@ class SpareSegment:
 
     def _make_quietly(self) -> None:
         try:
-            self._make()
+            # On a nearly full disk the state machine needs the space first, for example to delete keys.
+            if self._files.free_bytes(self._path.parent) >= 2 * self._size:
+                self._make()
         except OSError:
             return  # `take` tries again, and an error there stops the node
 
@@ -121,4 +158,6 @@ class SpareSegment:
                 self._files.zero(descriptor, since, min(since + PIECE_BYTES, self._size))
                 self._files.fsync(descriptor)
                 pacer.pause()
+                if self._is_cancelled:
+                    return
         self._files.rename(self._building, self._path)

@@ -1,0 +1,69 @@
+"""Records which threads are using a disk, so that an engine can tell when one of them hangs.
+
+A commit of the database may take many seconds on a healthy disk, above all on a busy machine. So a
+call counts as waiting only while its thread uses almost no CPU time. Writes of the log are not
+recorded, because the core measures them at no cost (`core/stalling.py`).
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+PROGRESS_S: Final = 0.03
+"""A thread has made progress when it has used this much CPU time: 1 % of the default stall timeout."""
+_calls: Final[set[DiskCall]] = set()
+os.register_at_fork(after_in_child=_calls.clear)
+
+
+class DiskCall:
+    """A `with` block that uses the disk. It must neither sleep nor run the code of an application.
+
+    Args:
+        path: The file or directory, or None for the log output, which all engines of the process share.
+    """
+
+    def __init__(self, path: Path | None) -> None:
+        self.path = path
+        self._thread = threading.get_native_id()
+        self._cpu_s = float("-inf")
+        self._waited_ms = 0.0
+
+    def __enter__(self) -> None:
+        _calls.add(self)
+
+    def __exit__(self, *_error: object) -> None:
+        _calls.discard(self)
+
+    def waited_ms(self, elapsed_ms: float) -> float:
+        """Add the time since the last call of this method, and return for how long the thread has made no progress."""
+        self._waited_ms += elapsed_ms
+        with suppress(OSError):  # the thread has just ended
+            # This is Linux's id of a thread's CPU clock. `pthread_getcpuclockid` may crash for a thread that has ended.
+            cpu_s = time.clock_gettime(~self._thread << 3 | 6)
+            if cpu_s >= self._cpu_s + PROGRESS_S:
+                self._cpu_s, self._waited_ms = cpu_s, 0.0
+        return self._waited_ms
+
+
+def calls_in(directory: Path) -> list[DiskCall]:
+    """Return the calls in progress that concern the node with this data directory."""
+    return [call for call in _calls.copy() if call.path is None or call.path.is_relative_to(directory)]
+
+
+class RecordedFiles:
+    """A stand-in for a `Files`, which makes each of its calls a `DiskCall` for `path`."""
+
+    def __init__(self, files: object, path: Path) -> None:
+        self._files, self._path = files, path
+
+    def __getattr__(self, name: str) -> Any:
+        def call(*args: object, **options: object) -> object:
+            with DiskCall(self._path):
+                return getattr(self._files, name)(*args, **options)
+
+        return call
