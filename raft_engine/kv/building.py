@@ -15,8 +15,9 @@ from zlib import crc32
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import paced
 from raft_engine.kv.connections import ERRORS, connect, raise_translated
-from raft_engine.kv.database import (
-    WRITER_CACHE_KIB,
+from raft_engine.kv.database import WRITER_CACHE_KIB
+from raft_engine.kv.stream import KeyBlock, decode_blocks
+from raft_engine.kv.tables import (
     Field,
     Meta,
     Numbered,
@@ -28,7 +29,6 @@ from raft_engine.kv.database import (
     write_meta,
     write_remembered,
 )
-from raft_engine.kv.stream import KeyBlock, decode_blocks
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.log_id import LogId

@@ -2,11 +2,56 @@
 
 The database is opened only through APSW. Python's `sqlite3` is another copy of SQLite: that copy
 would not see the locks of APSW's copy, and would write pages without their checksum.
-Source: sqlite.org/cksumvfs.html; decision 23.
+
+**Free pages.** SQLite shrinks the file by moving pages through the write-ahead log, which needs space.
+So a commit removes at most 1 MiB of free pages, and the others wait. The list of free pages has
+checksums, and the check of the structure covers it. The content of a free page is not checked, because
+no query or write uses it.
+
+**Gaps.** The checksum VFS leaves the following gaps, which were observed with APSW 3.55. `tests/kv` has
+a test for each gap.
+
+- At a start, SQLite drops the commits after an altered frame, although the file may have some of their
+  pages. If a commit was dropped, the starting node checks the whole database. It also checks that no
+  row is newer than the last applied entry.
+- At a start, SQLite applies any intact write-ahead log, even that of another node. Each commit writes
+  tags into page 1 that tie the log to its file (`kv/wal_owner.py`). A start and `inspect` check them.
+- Byte 20 of the header turns verification off. Every new connection and every checkpoint checks that
+  `PRAGMA checksum_verification` is on.
+- A page of zeros has a valid checksum. SQLite refuses such a page in a tree, and the row's CRC catches
+  it inside a value. If a key of 480 bytes or more is not found, its two neighbouring rows are verified.
+- SQLite pads a page that is cut short with zeros, and the VFS does not verify a short read. The size of
+  the file is checked after each lookup that finds no key, after each list, and before each commit.
+- The checksum does not include the page's number. Every scan verifies the order and the number of the
+  keys.
+- SQLite reports a failed read (`EIO`) as corruption. The store tells the two apart by `errno`.
+- Loading the VFS makes it APSW's default. The store restores the previous default, and each connection
+  names its VFS. The store also works with an application's `connection_hooks`.
+- An APSW that was built from source may lack the VFS. The node refuses to open a database of format 2,
+  creates new databases in format 1, and raises the alarm `state_unchecked`.
+
+**What remains.** A read does not detect the following damage at once.
+
+- A whole page that is old, or that belongs elsewhere. This is found by the next scrub. A read may be
+  wrong until then.
+- A frame that changes between SQLite's write and the end of that commit's checkpoint. The frame is in
+  the kernel's cache then, so this needs faulty memory or another process. This is found by the row's
+  CRC, or the next scrub.
+- `state-<n>.db-shm`, the shared memory in which SQLite looks up held frames. It is rebuilt at each
+  start. This is found by the next scrub.
+- Damage to a held frame that a client reads, but only if the path of the data directory is not UTF-8.
+  This is found by the CRC of the row, or the check before the next checkpoint.
+- A page of zeros in the index, if the keys are longer than 1,000 bytes and a client lists them without
+  their values. This is found by the next scrub.
+- Any page of a file that still has format 1, unless it holds the row that is read. This is found by the
+  conversion's check, or the next scrub.
+
+Source: sqlite.org/cksumvfs.html; docs/internals/design.md.
 """
 
 from __future__ import annotations
 
+import errno
 import threading
 from contextlib import closing
 from functools import cache
@@ -18,7 +63,7 @@ import apsw.sqlite_extra
 
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.extension import load_extension
-from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE
+from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, storage_failed
 from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.hints import Hint, run
 
@@ -53,13 +98,18 @@ _ADVICE: Final = {
     "SQLITE_IOERR_READ": DISK_FAILS_ADVICE,
     "SQLITE_IOERR_SHORT_READ": DISK_FAILS_ADVICE,
     "SQLITE_IOERR": "raise the quota or the limit on file sizes (LimitFSIZE=, ulimit -f) if one is reached, then start the node "
-    f"again; otherwise {DISK_FAILS_ADVICE}",
+    f"again unless it returns by itself; otherwise {DISK_FAILS_ADVICE}",
     "SQLITE_READONLY": "check owner, mode and mount of the data directory, then start the node again",
     "SQLITE_CANTOPEN": "check owner and mode of the data directory, then start the node again",
+    "SQLITE_BUSY": "stop the other program that has this database open (fuser names it), then start the node again",
 }
 """The advice for an error, by the prefix of the error's name. SQLite reports a write that a quota
 refused in the same way as a write that the disk refused.
 """
+_PATH_BYTES_MAX: Final = 1016
+"""The checksum VFS takes paths of 1,024 bytes, and SQLite reserves 8 of them for a suffix."""
+_SYSTEM: Final = apsw.VFS("raft-engine-errno", "unix")
+"""This VFS opens no file. Its `xGetLastError` returns the `errno` of the calling thread."""
 _loading: Final = threading.Lock()
 
 
@@ -83,9 +133,15 @@ def base_vfs() -> str:
     return _CHECKSUM_VFS if has_checksums() else "unix"
 
 
+def uri_of(path: Path, options: str = "") -> str:
+    """Return the URI of a database, with `options` as its query."""
+    # APSW takes no name that is not UTF-8, and a VFS in Python fails on a path with a symbolic link.
+    return f"{path.resolve().as_uri()}?{options}"
+
+
 def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
-    """Return a connection to the existing file at `path`. A string is taken as a URI."""
-    uri = path if isinstance(path, str) else path.absolute().as_uri()  # APSW takes no name that is not UTF-8
+    """Return a connection to the existing file at `path`. A string must come from `uri_of`."""
+    uri = path if isinstance(path, str) else uri_of(path)
     connection = apsw.Connection(
         uri, apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI, vfs or base_vfs(), _STATEMENTS_CACHED
     )
@@ -97,6 +153,7 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, vfs == UNVERIFIED_VFS)  # skips the check of the file's size
         connection.set_busy_timeout(BUSY_MS)
         connection.pragma("cache_size", -cache_kib)
+        connection.pragma("temp_store", "MEMORY")  # the journal of a large statement would go to /var/tmp
         load_extension(connection)
     except BaseException:
         connection.close()
@@ -105,7 +162,7 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
 
 
 def add_checksums(connection: apsw.Connection) -> None:
-    """Enable page checksums in a database without tables, and make its file shrink after each deletion."""
+    """Enable page checksums in a database without tables, and allow its file to shrink."""
     if connection.pragma("journal_mode") == "wal":  # a hook of the application may have set this mode
         connection.pragma("journal_mode", "DELETE")
     connection.reserve_bytes(reserve=_CHECKSUM_BYTES)
@@ -116,6 +173,8 @@ def add_checksums(connection: apsw.Connection) -> None:
 def require_checksums(connection: apsw.Connection, path: Path) -> None:
     """Check that the connection verifies and writes checksums, which depends on one byte of the header.
 
+    A connection through `VerifyingVfs` verifies the checksums whatever that byte is.
+
     Raises:
         Damaged: That byte is altered.
         StorageFailed: APSW lacks the VFS.
@@ -123,7 +182,7 @@ def require_checksums(connection: apsw.Connection, path: Path) -> None:
     if not has_checksums():
         message = f"the database has page checksums, which this installation of APSW cannot verify ({path})"
         raise StorageFailed(message, hint=WHEEL_HINT)
-    if str(connection.pragma("checksum_verification")) != "1":
+    if connection.open_vfs == _CHECKSUM_VFS and str(connection.pragma("checksum_verification")) != "1":
         raise Damaged(
             "the database's header is altered: the flag for page checksums is missing", path=str(path), hint=REBUILD_HINT
         )
@@ -135,6 +194,11 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     """
     code = getattr(error, "extendedresult", -1)
     name = str(apsw.mapping_extended_result_codes.get(code) or apsw.mapping_result_codes.get(code) or type(error).__name__)
+    if is_failed_read(error):
+        message = f"{doing} failed with EIO: the disk did not return the data ({path})"
+        raise StorageFailed(message, error_name="SQLITE_IOERR_READ", hint=DISK_FAILS_ADVICE) from error
+    if isinstance(error, OSError):
+        raise storage_failed(error, doing, path) from error
     if code == apsw.SQLITE_IOERR_DATA:
         raise Damaged(
             f"{doing}: a page is altered: its checksum does not match", path=str(path), hint=REBUILD_HINT
@@ -144,4 +208,17 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     advice = next(
         (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
     )
+    if name.startswith("SQLITE_CANTOPEN") and len(bytes(path.resolve())) > _PATH_BYTES_MAX:
+        advice = f"move the data directory: SQLite opens no file whose path is longer than {_PATH_BYTES_MAX} bytes"
     raise StorageFailed(f"{doing} failed with {name}: {error} ({path})", error_name=name, hint=advice) from error
+
+
+def is_failed_read(error: Exception) -> bool:
+    """Return whether the disk has failed a read, which proves nothing about the stored bytes.
+
+    A statement reports EIO as SQLITE_CORRUPT, with the same message as for damage. Only the
+    thread's `errno` tells the two apart, so the error must be translated before another call fails.
+    """
+    if isinstance(error, apsw.CorruptError):
+        return _SYSTEM.xGetLastError()[0] in {errno.EIO, errno.ENXIO}
+    return getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_CORRUPTFS or getattr(error, "errno", 0) == errno.EIO

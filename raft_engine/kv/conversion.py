@@ -5,7 +5,7 @@ their keys. The writing thread passes on each layer that it commits, and the cha
 already copied are repeated in the new file. At the end the writing thread adds the last changes and
 compares the counts. Nothing uses the new file before it is durable and renamed, so a crash only
 leaves a file to delete.
-Source: decision 23.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ from raft_engine.errors import Damaged, RaftError, SnapshotDeferred
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH
 from raft_engine.kv.building import Builder
 from raft_engine.kv.connections import ERRORS, REBUILD_HINT, raise_translated
-from raft_engine.kv.database import UNCHECKED_FORMAT, Database, Reader, read_blocks
+from raft_engine.kv.database import Database, Reader
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.stream import KeyBlock
+from raft_engine.kv.tables import UNCHECKED_FORMAT, read_blocks
 from raft_engine.kv.views import Item
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files

@@ -1,39 +1,31 @@
-"""The SQLite file of the store: its tables, transactions and reads.
+"""The SQLite file of the store: its transactions, checkpoints and reads.
 
-    items        key, value, revision, CRC-32 of all three
-    remembered   number, idempotency key, fingerprint, result (msgpack), CRC-32: recent commands
-    meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
-
-Every transaction changes all three tables, so the data always matches the applied log id. The
+Every transaction changes all three `tables`, so the data always matches the applied log id. The
 write-ahead log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A
 power failure may remove the newest transactions, but only as a whole, and the node's log still has
 their entries, because that log is purged only after `sync`. Each read verifies the CRC of its row.
 In format 2, a read also verifies every page that it passes, so that an absent key is verified too.
-Format 1 has neither page checksums nor the cluster id.
-Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; decisions 10 and 23.
+Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/design.md.
 """
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import lru_cache, partial
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from zlib import crc32
 
 import apsw
-import msgspec
 
 from raft_engine.common.pacer import Pacer
-from raft_engine.errors import Damaged, NewerFormat, RaftError, SnapshotDeferred, Stopped, StorageError
-from raft_engine.kv import connections
-from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block, Row, pack_blocks
-from raft_engine.kv.commands import Applied, ConditionFailed
+from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, Stopped, StorageError
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block
 from raft_engine.kv.connections import (
     BUSY_MS,
     ERRORS,
@@ -41,28 +33,45 @@ from raft_engine.kv.connections import (
     UNVERIFIED_VFS,
     add_checksums,
     connect,
+    is_failed_read,
     raise_translated,
     require_checksums,
 )
-from raft_engine.kv.extension import read_block
+from raft_engine.kv.tables import (  # noqa: F401 (released programs may import all of these from here)
+    FORMAT,
+    ROWS_PER_STATEMENT,
+    TABLES,
+    UNCHECKED_FORMAT,
+    Field,
+    Meta,
+    Numbered,
+    checked_item,
+    checked_remembered,
+    create_tables,
+    insert,
+    item_crc,
+    new_format,
+    quoted,
+    read_blocks,
+    read_meta,
+    read_rows,
+    require_cluster,
+    size_of,
+    tables_of,
+    write_items,
+    write_meta,
+    write_remembered,
+)
+from raft_engine.kv.verifying_vfs import VerifyingVfs
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.kv.wal_owner import require_own_log, tag_for_commits, write_tags
 from raft_engine.kv.write_ahead_log import WriteAheadLog
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.spare_descriptors import SPARES
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.log_id import LogId
 
 T = TypeVar("T")
 
-FORMAT: Final = 2
-UNCHECKED_FORMAT: Final = 1
-"""The format without page checksums."""
-Field = bytes | int
-ROWS_PER_STATEMENT: Final = 64
-"""The most rows in one statement. The GIL is released once per statement, so with many rows in a
-statement the writer waits for the GIL less often.
-"""
 WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
@@ -71,6 +80,8 @@ layer at a time.
 """
 _STEPS_PER_PAUSE: Final = 10_000
 """How many pages or instructions SQLite's check handles between two pauses. Each pause needs the GIL."""
+VACUUM_PAGES: Final = 256
+"""The most pages by which one commit shrinks the file: 1 MiB."""
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 _CHECKPOINT_TRIES: Final = 10
@@ -80,17 +91,6 @@ page of a listing, to end.
 """
 _LONG_KEY_BYTES: Final = 480
 """The index keeps at least this much of a key on its own page, and the rest on an overflow page."""
-TABLES: Final = (
-    """CREATE TABLE items(
-        key BLOB NOT NULL PRIMARY KEY, value BLOB NOT NULL, revision INTEGER NOT NULL, crc INTEGER NOT NULL)""",
-    """CREATE TABLE remembered(
-        number INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, fingerprint BLOB NOT NULL, result BLOB NOT NULL,
-        crc INTEGER NOT NULL)""",
-    """CREATE TABLE meta(
-        only INTEGER PRIMARY KEY CHECK (only = 1), format INTEGER NOT NULL, term INTEGER NOT NULL, node_id INTEGER NOT NULL,
-        log_index INTEGER NOT NULL, key_count INTEGER NOT NULL, data_bytes INTEGER NOT NULL, window_from INTEGER NOT NULL,
-        window_to INTEGER NOT NULL, crc INTEGER NOT NULL, cluster_id TEXT NOT NULL)""",
-)
 _SELECT_ITEM: Final = "SELECT value, revision, crc FROM items WHERE key = ?"
 _SELECT_NEIGHBOURS: Final = (
     "SELECT key, value, revision, crc FROM items WHERE key < ? ORDER BY key DESC LIMIT 1",
@@ -101,35 +101,7 @@ _COUNT_MATCHES: Final = (
     f"SELECT count(*) FROM (VALUES {', '.join(['(?, ?)'] * _COMPARED_PER_STATEMENT)}) "  # noqa: S608 (placeholders only)
     "CROSS JOIN items ON key = column1 AND revision = column2"
 )
-_ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
-_ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
 _SELECT_REMEMBERED: Final = "SELECT number, key, fingerprint, result, crc FROM remembered"
-_encode_result = msgspec.msgpack.Encoder().encode
-_decode_result = msgspec.msgpack.Decoder(Applied | ConditionFailed).decode
-
-
-class Meta(msgspec.Struct, frozen=True):
-    """The metadata of the state after the entry `applied`.
-
-    The window of idempotency keys contains the numbers from `window_from` up to, but not including,
-    `window_to`.
-    """
-
-    applied: LogId = BEFORE_LOG
-    key_count: int = 0
-    data_bytes: int = 0
-    window_from: int = 0
-    window_to: int = 0
-    format: int = FORMAT
-    cluster_id: str = ""
-    """The id of the cluster, or an empty string if it is not known."""
-
-
-class Numbered(msgspec.Struct, frozen=True, gc=False):
-    """The result of a command with an idempotency key, and its number in the window."""
-
-    number: int
-    known: Remembered
 
 
 class Closed(Stopped):
@@ -137,8 +109,11 @@ class Closed(Stopped):
 
 
 class Database:
-    """An open database. It has one connection for the writing thread, and one connection that any
-    thread may use for reads.
+    """An open database, with a connection for the writing thread, and readers that any thread may use.
+
+    Attributes:
+        list_reader: The reader for lists, which must not delay the reads of single keys.
+        free_pages: By how many pages the file can shrink.
     """
 
     def __init__(self, path: Path, files: Files | None = None, cluster_id: Callable[[], str] = str) -> None:
@@ -157,7 +132,6 @@ class Database:
         self._cluster_id = cluster_id
         self._files = files or Files()
         self._reading_file = threading.Lock()
-        self._reader = Reader(self, _READER_CACHE_KIB)
         with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this file. Closing any descriptor of the file
             # would drop SQLite's locks, so this descriptor stays open.
@@ -186,8 +160,12 @@ class Database:
             self.wal = on_failure.enter_context(closing(WriteAheadLog(path, self._page_bytes, self._files)))
             if self.wal.has_commit_after(max(0, frames)):
                 self._check_recovered()
+            self.free_pages = _free_pages(writer)
+            self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
+            on_failure.callback(self.vfs.unregister)
+            self._reader = on_failure.enter_context(closing(Reader(self, _READER_CACHE_KIB)))
+            self.list_reader = on_failure.enter_context(closing(Reader(self)))
             self.shrink()
-            self._reader.connection()
             on_failure.pop_all()
 
     def _check_recovered(self) -> None:
@@ -211,6 +189,7 @@ class Database:
         be called repeatedly.
         """
         self._reader.close()
+        self.list_reader.close()
         if self._descriptor < 0:
             return
         with suppress(RaftError):
@@ -218,6 +197,7 @@ class Database:
             if self.shrink():
                 self._writer.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)  # SQLite then removes its other files
         self._writer.close()
+        self.vfs.unregister()
         self.wal.close()
         with self._reading_file:
             descriptor, self._descriptor = self._descriptor, -1
@@ -231,44 +211,41 @@ class Database:
         remembered: Sequence[Numbered],
         applied: LogId,
         window: tuple[int, int],
+        vacuum_pages: int = VACUUM_PAGES,
     ) -> None:
         """Write the changes and the applied log id in one transaction. An item of None deletes the key.
 
         The transaction is then moved from the write-ahead log into the file, unless an open view
         prevents the checkpoint.
 
+        Args:
+            vacuum_pages: By at most how many free pages the file shrinks. SQLite fills each of them
+                with a page from the end of the file, and that page passes through the write-ahead log.
+
         Raises:
             StorageFailed, Damaged: The database must not be written again.
         """
         with _translating("writing the state machine", self.path):
-            self._writer.execute("BEGIN IMMEDIATE")
-            meta = self._write(changes, remembered, applied, window)
+            writer, old = self._writer, self.meta
+            # Beside held frames the file cannot shrink, and SQLite would move pages after their check.
+            writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
+            writer.execute("BEGIN IMMEDIATE")
+            keys, size = write_items(writer, changes)
+            if window[0] != old.window_from:
+                writer.execute("DELETE FROM remembered WHERE number < ?", (window[0],))
+            write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window[0]])
+            cluster_id = "" if old.format == UNCHECKED_FORMAT else old.cluster_id or self._cluster_id()
+            meta = Meta(applied, old.key_count + keys, old.data_bytes + size, *window, old.format, cluster_id)
+            write_meta(writer, meta)
+            write_tags(writer, self._tag, self._files, self._descriptor)
             self.wal.verify(self.wal.held)  # the statements have read held frames without a check
             self.check_last_page()
-            self._writer.execute("COMMIT")
-            self.meta = meta
+            writer.execute("COMMIT")
+            self.meta, self.free_pages = meta, _free_pages(writer)
             # Truncate a small write-ahead log, because an empty log cannot be altered, or be
             # replayed by a program without the checksum VFS. A large log is not truncated, so that
             # its blocks are reused.
             self._checkpoint("TRUNCATE" if self.wal.size() < _REUSED_WAL_BYTES else "PASSIVE")
-
-    def _write(
-        self,
-        changes: Mapping[bytes, Item | None],
-        remembered: Sequence[Numbered],
-        applied: LogId,
-        window: tuple[int, int],
-    ) -> Meta:
-        old = self.meta
-        keys, size = write_items(self._writer, changes)
-        if window[0] != old.window_from:
-            self._writer.execute("DELETE FROM remembered WHERE number < ?", (window[0],))
-        write_remembered(self._writer, [numbered for numbered in remembered if numbered.number >= window[0]])
-        cluster_id = "" if old.format == UNCHECKED_FORMAT else old.cluster_id or self._cluster_id()
-        meta = Meta(applied, old.key_count + keys, old.data_bytes + size, *window, old.format, cluster_id)
-        write_meta(self._writer, meta)
-        write_tags(self._writer, self._tag, self._files, self._descriptor)
-        return meta
 
     def shrink(self) -> bool:
         """Move the write-ahead log into the file and truncate it, as far as readers allow. Return
@@ -362,7 +339,7 @@ class Database:
                     if len(key) >= _LONG_KEY_BYTES:
                         self._check_neighbours(key)
         except (*ERRORS, OSError) as error:
-            raise_translated(error, f"reading key {_quoted(key)}", self.path)
+            raise_translated(error, f"reading key {quoted(key)}", self.path)
         if row is None:
             return None
         value, revision, crc = row
@@ -443,35 +420,33 @@ class Database:
 
 
 class Reader:
-    """Reads the newest state of a database for one caller at a time. The caller must hold `lock`."""
+    """Reads the newest state of a database for one caller at a time. The caller must hold `lock`.
+
+    Both connections are opened at once, because opening a file through `VerifyingVfs` holds the GIL.
+
+    Raises:
+        Damaged, apsw.Error, OSError: The database cannot be opened.
+    """
 
     def __init__(self, database: Database, cache_kib: int = 1024) -> None:
         self.lock = threading.Lock()
         self._database = database
-        self._cache_kib = cache_kib
-        self._connections: dict[bool, apsw.Connection] = {}
-        self._is_closed = False
+        with SPARES.lent(), ExitStack() as on_failure:
+            self._plain = on_failure.enter_context(closing(connect(database.path, cache_kib)))
+            self._verifying = on_failure.enter_context(closing(connect(database.path, cache_kib, database.vfs.name)))
+            read_meta(self._plain, database.path)
+            read_meta(self._verifying, database.path)
+            on_failure.pop_all()
 
     def connection(self) -> apsw.Connection:
         """Return a connection. If the write-ahead log has held frames, the connection verifies them.
 
         Raises:
             Closed: The reader is closed.
-            Damaged, apsw.Error: The database cannot be opened.
         """
-        database = self._database
-        is_held = database.wal.held.size > 0
-        found = self._connections.get(is_held)
-        if found is None:
-            if self._is_closed:
-                raise Closed("the key-value store is closed")
-            with SPARES.lent(), ExitStack() as on_failure:
-                found = connect(database.path, self._cache_kib, database.wal.vfs if is_held else "")
-                on_failure.callback(found.close)
-                read_meta(found, database.path)
-                on_failure.pop_all()
-            self._connections[is_held] = found
-        return found
+        if not bool(self._plain):  # a closed connection is false
+            raise Closed("the key-value store is closed")
+        return self._verifying if self._database.wal.held.size else self._plain
 
     @contextmanager
     def transaction(self) -> Iterator[apsw.Connection]:
@@ -493,9 +468,8 @@ class Reader:
     def close(self) -> None:
         """Wait for the current caller, then close. May be called repeatedly."""
         with self.lock:
-            self._is_closed = True
-            while self._connections:
-                self._connections.popitem()[1].close()
+            self._plain.close()
+            self._verifying.close()
 
 
 class Pinned:
@@ -555,9 +529,10 @@ class Pinned:
             self._verify_frames()
 
     def check_structure(self) -> None:
-        """Verify every page, table and index, at the pace that clients allow.
+        """Verify every table and index, and the list of free pages, at the pace that clients allow.
 
-        A scan of the rows does not read every page, but a later write relies on all pages.
+        A scan of the rows does not read every page, but a later write relies on all pages. Only
+        the content of a free page is left out, because SQLite overwrites it without reading it.
         Comparing the keys of the index with their rows is left to that scan, because the comparison
         would take three times as long here.
         """
@@ -577,9 +552,12 @@ class Pinned:
                 self.connection.set_progress_handler(is_closed, _STEPS_PER_PAUSE)
                 finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
                 self.connection.set_progress_handler(None)
-            if str(apsw.SQLITE_IOERR_DATA) in finding:
-                raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_DATA), "checking the state machine", self._path)
             if finding != "ok":
+                # The check reports a page that it cannot read as a finding, and not always with the error.
+                code = re.search(r"error code=(\d+)", finding)
+                if code or is_failed_read(apsw.CorruptError()):
+                    error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
+                    raise_translated(error, "checking the state machine", self._path)
                 message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
                 raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
 
@@ -640,248 +618,14 @@ class Pinned:
                     raise SnapshotDeferred(f"reading the key-value store was cancelled: {self._why_closed}")
 
 
+def _free_pages(connection: apsw.Connection) -> int:
+    """Return the number of pages by which a file can shrink. A file of format 1 never shrinks."""
+    return int(connection.pragma("auto_vacuum") and connection.pragma("freelist_count"))
+
+
 @contextmanager
 def _translating(doing: str, path: Path) -> Iterator[None]:
     try:
         yield
     except (*ERRORS, OSError) as error:
         raise_translated(error, doing, path)
-
-
-def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
-    """Yield the verified keys from `start` up to, but not including, `end`, in order.
-
-    The connection must be in a transaction.
-
-    Raises:
-        Damaged: The stored data is corrupt.
-        StorageFailed: The disk failed.
-    """
-    try:
-        while (block := read_block(connection, start, end)) is not None:
-            if not block.row_count:
-                return
-            yield block
-            start = block.last_key + b"\0"
-        yield from pack_blocks(read_rows(connection, path, start, end))
-    except ERRORS as error:
-        raise_translated(error, "reading the state machine", path)
-
-
-def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
-    """Yield the rows of `read_blocks` one by one.
-
-    Raises:
-        Damaged: A row is altered or out of order.
-        apsw.Error, UnicodeDecodeError: SQLite cannot read the database.
-    """
-    cursor = connection.cursor()
-    try:
-        rows: Iterator[Any] = (
-            cursor.execute(_ROWS_FROM, (start,)) if end is None else cursor.execute(_ROWS_BETWEEN, (start, end))
-        )
-        previous = None
-        for key, value, revision, crc in rows:
-            try:
-                is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
-            except TypeError:
-                is_intact = False
-            if not is_intact:
-                checked_item(key, value, revision, crc, path)
-            if key < start or key == previous:
-                raise Damaged("the keys of the database are not in order", path=str(path), hint=REBUILD_HINT)
-            start = previous = key
-            yield key, value, revision
-    finally:
-        cursor.close(force=True)  # a traceback would keep the cursor, and so the transaction, open
-
-
-# --- statements -----------------------------------------------------------------------------------
-
-
-def new_format() -> int:
-    """Return the format that new files get."""
-    return FORMAT if connections.has_checksums() else UNCHECKED_FORMAT
-
-
-def tables_of(version: int) -> list[str]:
-    """Return the statements that create the tables of a format."""
-    return [table.replace(", cluster_id TEXT NOT NULL", "") if version == UNCHECKED_FORMAT else table for table in TABLES]
-
-
-def create_tables(connection: apsw.Connection) -> None:
-    """Create the tables of `new_format` in an empty database, in a transaction that stays open."""
-    if new_format() == FORMAT:
-        add_checksums(connection)
-    connection.execute("BEGIN IMMEDIATE")
-    for table in tables_of(new_format()):
-        connection.execute(table)
-
-
-def write_items(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
-    """Apply changes, and return by how many keys and bytes the data has grown. An item of None
-    deletes the key.
-    """
-    keys = sorted(changes)  # adjacent keys share pages
-    key_count = data_bytes = 0
-    for start in range(0, len(keys), ROWS_PER_STATEMENT):
-        part = keys[start : start + ROWS_PER_STATEMENT]
-        old_count, old_bytes = size_of(connection, part)
-        key_count -= old_count
-        data_bytes -= old_bytes
-        rows: list[Field] = []
-        gone: list[Field] = []
-        for key in part:
-            item = changes[key]
-            if item is None:
-                gone.append(key)
-            else:
-                value, revision = item
-                rows += (key, value, revision, crc32(value, crc32(key, revision & 0xFFFFFFFF)))  # `item_crc`
-                key_count += 1
-                data_bytes += len(key) + len(value)
-        if rows:
-            connection.execute(_upsert(len(rows) // 4), rows)
-        if gone:
-            connection.execute(_delete(len(gone)), gone)
-    return key_count, data_bytes
-
-
-def write_remembered(connection: apsw.Connection, rows: Sequence[Numbered]) -> None:
-    connection.executemany("INSERT INTO remembered VALUES (?, ?, ?, ?, ?)", [_remembered_row(row) for row in rows])
-
-
-@lru_cache(ROWS_PER_STATEMENT)
-def insert(rows: int) -> str:
-    return f"INSERT INTO items VALUES {', '.join(['(?, ?, ?, ?)'] * rows)}"  # noqa: S608 (placeholders only)
-
-
-@lru_cache(ROWS_PER_STATEMENT)
-def _upsert(rows: int) -> str:
-    changes = "value = excluded.value, revision = excluded.revision, crc = excluded.crc"
-    return f"{insert(rows)} ON CONFLICT(key) DO UPDATE SET {changes}"
-
-
-@lru_cache(ROWS_PER_STATEMENT)
-def _delete(rows: int) -> str:
-    return f"DELETE FROM items WHERE key IN ({', '.join('?' * rows)})"  # noqa: S608 (placeholders only)
-
-
-@lru_cache(ROWS_PER_STATEMENT)
-def _size(rows: int) -> str:
-    places = ", ".join("?" * rows)
-    return f"SELECT count(*), coalesce(sum(length(key) + length(value)), 0) FROM items WHERE key IN ({places})"  # noqa: S608 (as above)
-
-
-def size_of(connection: apsw.Connection, keys: Sequence[bytes]) -> tuple[int, int]:
-    """Return how many of `keys` exist, and the size of their keys and values."""
-    row: tuple[int, int] = connection.execute(_size(len(keys)), keys).get
-    return row
-
-
-def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -> Meta:
-    """Return the database's metadata.
-
-    Args:
-        verify: Whether the connection must verify the page checksums of a format that has them.
-
-    Raises:
-        Damaged, NewerFormat, StorageFailed, apsw.Error: The database cannot be used.
-    """
-    row = connection.execute("SELECT * FROM meta WHERE only = 1").get
-    if row is None:
-        raise Damaged("the applied log id is missing", path=str(path), hint=REBUILD_HINT)
-    fields, rest = row[1:9], row[9:]
-    if not all(isinstance(field, int) for field in fields) or rest[:1] != (_fields_crc(fields),):
-        raise Damaged("the row with the applied log id is altered", path=str(path), hint=REBUILD_HINT)
-    version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
-    if version > FORMAT:
-        raise NewerFormat(f"the database has format {version}; this program reads up to {FORMAT}", path=str(path))
-    if version != UNCHECKED_FORMAT and verify:
-        require_checksums(connection, path)
-    applied = LogId(Term(term), NodeId(node_id), LogIndex(index))
-    return Meta(applied, key_count, data_bytes, window_from, window_to, version, str(rest[1]) if rest[1:] else "")
-
-
-def write_meta(connection: apsw.Connection, meta: Meta) -> None:
-    applied = meta.applied
-    fields = [
-        meta.format,
-        applied.term,
-        applied.node_id,
-        applied.index,
-        meta.key_count,
-        meta.data_bytes,
-        meta.window_from,
-        meta.window_to,
-    ]
-    row = (1, *fields, _fields_crc(fields), *(() if meta.format == UNCHECKED_FORMAT else (meta.cluster_id,)))
-    connection.execute(f"REPLACE INTO meta VALUES ({', '.join('?' * len(row))})", row)  # noqa: S608 (placeholders only)
-
-
-def require_cluster(meta: Meta, cluster_id: str, path: Path) -> None:
-    """Check that the database belongs to the node's cluster.
-
-    Raises:
-        Damaged: The database and the node both know their cluster id, and the two ids differ.
-    """
-    if cluster_id and meta.cluster_id not in {"", cluster_id}:
-        message = f"the database holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
-        raise Damaged(message, path=str(path), hint=REBUILD_HINT)
-
-
-# --- checksums ------------------------------------------------------------------------------------
-
-
-def item_crc(key: bytes, value: bytes, revision: int) -> int:
-    return crc32(value, crc32(key, revision & 0xFFFFFFFF))
-
-
-def _fields_crc(fields: Sequence[int]) -> int:
-    return crc32(repr(list(fields)).encode())
-
-
-def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) -> Item:
-    """Return the item of a row.
-
-    Raises:
-        Damaged: The stored data is corrupt.
-    """
-    try:
-        if crc == item_crc(key, value, revision):
-            return value, revision
-    except TypeError:
-        pass  # a field has another type than was written
-    raise Damaged(f"the item under key {_quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
-
-
-def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
-    known = numbered.known
-    result = _encode_result(known.result)
-    return (
-        numbered.number,
-        known.key,
-        known.fingerprint,
-        result,
-        item_crc(known.key + known.fingerprint, result, numbered.number),
-    )
-
-
-def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -> Numbered:
-    """Return the result in a row.
-
-    Raises:
-        Damaged: The stored data is corrupt.
-    """
-    number, key, fingerprint, result, crc = row
-    try:
-        if crc == item_crc(key + fingerprint, result, number):
-            return Numbered(number, Remembered(key, fingerprint, _decode_result(result)))
-    except (TypeError, msgspec.MsgspecError):
-        pass
-    raise Damaged(f"idempotency key {_quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
-
-
-def _quoted(key: object) -> str:
-    """Return a key in quotes, with unprintable bytes escaped."""
-    return repr(key).removeprefix("b")

@@ -17,6 +17,10 @@ The size of the waiting layers is limited. When the thread falls behind, each `a
 long as the previous batch takes to write, which slows callers down evenly. At the limit, `apply`
 waits until a layer is written.
 
+A commit passes through the write-ahead log, and so needs free space even if it only deletes keys. On
+a nearly full disk the layers are therefore smaller. The pages that a deletion frees are returned to
+the file system afterwards, in small commits.
+
 Reads search the layers, newest first, then the cache, then the database. A layer is removed from
 the list after its commit, so a read finds each change either in a layer or in the database.
 A snapshot or digest ends the current layer; the thread opens a view of the database right after
@@ -49,12 +53,13 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from raft_engine.common.limits import BULK_RESERVE_BYTES
-from raft_engine.errors import Damaged, Panicked, RaftError, SnapshotDeferred, Stopped
+from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv.building import build_database
-from raft_engine.kv.commands import Result, WireOperation
+from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.connections import REBUILD_HINT, WHEEL_HINT
 from raft_engine.kv.conversion import CONVERTING_NAME, Converter
-from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Field, Numbered, Pinned, new_format
+from raft_engine.kv.database import VACUUM_PAGES, Closed, Database, Pinned
+from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.listing import Lister, Span, changes_from
@@ -63,9 +68,11 @@ from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.salvage import salvage
 from raft_engine.kv.store import MANY_OPERATIONS, REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
+from raft_engine.kv.tables import FORMAT, UNCHECKED_FORMAT, Field, Numbered, new_format
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.bulk_space import require_space
+from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.files import Files, disk_errors, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
@@ -108,6 +115,13 @@ ALARM_BESIDE_VIEWS_S: Final = 900.0
 views get more time than a reader in another process, because the store cannot stop such a reader
 before the disk is full.
 """
+SPACE_PER_CHANGE_BYTES: Final = 32 * 1024
+"""The free space that a commit should have for each changed key or moved page. A change rewrites up
+to about four pages, and the last entry of a layer may double the number of changes.
+"""
+CHANGES_MIN: Final = 16
+VACUUM_S: Final = 0.2
+"""How long the writing thread may go on shrinking the file after a layer."""
 IDLE_S: Final = 1.0
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
@@ -134,7 +148,7 @@ class _Layer:
     changed.
     """
 
-    __slots__ = ("applied", "items", "jobs", "remembered", "size_bytes", "views", "window")
+    __slots__ = ("applied", "failure", "items", "jobs", "remembered", "size_bytes", "views", "window")
 
     def __init__(self) -> None:
         self.items: dict[bytes, Item | None] = {}
@@ -144,6 +158,8 @@ class _Layer:
         self.applied: LogId | None = None
         """The last entry of the layer. Like `window`, this attribute is set when the layer is frozen."""
         self.window = (0, 0)
+        self.failure: RaftError | None = None
+        """The error that interrupted a batch in this layer. Neither this layer nor a later one is written."""
         self.views: list[weakref.ref[DiskView]] = []
         """Views to open after the commit, if they are still referenced."""
         self.jobs: list[tuple[Callable[[Database], Any], Future[Any]]] = []
@@ -160,7 +176,6 @@ class _Now(msgspec.Struct, frozen=True):
 
     layers: tuple[_Layer, ...]
     database: Database
-    lister: Lister
     read: ReadCache
 
 
@@ -222,8 +237,9 @@ class DiskStore(KeyValueStore, SendsFile):
             number = self._clean_up()
             self._parent = directory.parent.stat()
         self._number = number
+        self._fit_to_space()
         database = Database(self._path(number), self._files, cluster_id)
-        self._now = _Now((_Layer(),), database, Lister(database), ReadCache())
+        self._now = _Now((_Layer(),), database, ReadCache())
         self._continue_from(database)
         self._thread = self._start_writer()
 
@@ -284,16 +300,38 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._failure is not None or self._is_beyond(SLOWING_BYTES) or self.is_slow
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
+        may_take_long = self.is_slow
         if self._failure is not None or self._is_beyond(SLOWING_BYTES):
             self._wait_for_writer()
+            may_take_long = True
         layer = self._now.layers[0]
         before = layer.size_bytes
-        results = KeyValueStore.apply(self, entries)
+        if may_take_long:  # the call runs in a thread, where a read that hangs would go unnoticed
+            with DiskCall(self._directory):
+                results = KeyValueStore.apply(self, entries)
+        else:
+            results = KeyValueStore.apply(self, entries)
         self._delay_s = (layer.size_bytes - before) * self._write_s_per_byte
-        if self._is_idle or layer.size_bytes > self._growth * LAYER_BYTES:
+        if self._is_idle or self._is_full(layer):
             with self._gate:
                 self._changed.notify_all()
         return results
+
+    def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
+        """End the layer within a batch if necessary, because one batch may delete any number of keys."""
+        result = super()._apply_other(entry, decoded)
+        if len(self._now.layers[0].items) >= self.changes_max:
+            self._freeze(entry.log_id)
+        return result
+
+    def _is_full(self, layer: _Layer) -> bool:
+        return layer.size_bytes > self._growth * LAYER_BYTES or len(layer.items) >= self.changes_max
+
+    def _fail_batch(self, error: BaseException) -> None:
+        """Let the writing thread fail when it reaches the newest layer."""
+        self._now.layers[0].failure = error if isinstance(error, RaftError) else Panicked(f"applying entries: {error!r}")
+        self._freeze(self.last_applied)
+        self._changed.notify_all()
 
     def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:
         """Wait until the applied entries are in the database, if clients write or the layers are nearly full.
@@ -330,7 +368,7 @@ class DiskStore(KeyValueStore, SendsFile):
                     self._flush()  # also opens the waiting views
                 replaced, failure = self._now, self._failure
                 self._failure, self._frozen_bytes = None, 0
-                self._now = _Now((_Layer(),), replacement, Lister(replacement), ReadCache())
+                self._now = _Now((_Layer(),), replacement, ReadCache())
                 self._continue_from(replacement)
                 self.known_damage.clear()
             if failure is not None:
@@ -349,7 +387,6 @@ class DiskStore(KeyValueStore, SendsFile):
         return Database(self._path(number), self._files, self._cluster_id)
 
     def _discard(self, replaced: _Now) -> None:
-        replaced.lister.close()
         replaced.database.close()
         with disk_errors("removing the replaced state machine", self._directory):
             self._remove(replaced.database.path)  # open views keep their file
@@ -378,7 +415,6 @@ class DiskStore(KeyValueStore, SendsFile):
         self._thread.join()
         # a closed store must not serve cached reads
         self._now = msgspec.structs.replace(self._now, read=ReadCache())
-        self._now.lister.close()
         self._now.database.close()
         self._digests.close()
 
@@ -402,16 +438,14 @@ class DiskStore(KeyValueStore, SendsFile):
         """Return the database file for a snapshot transfer.
 
         While the file is sent, it is verified and its digest is computed like the digest of a mark, so
-        that it can be compared with the receiver's digest.
+        that it can be compared with the receiver's digest. A file of format 1 is sent as it is, because
+        this disk may have no space for anything else. The receiver verifies its rows, and converts it.
 
         Raises:
             Damaged: The store is known to be damaged.
-            SnapshotDeferred: The file is not converted yet, so its rows must be sent instead.
         """
         if self.damage:
             raise Damaged(self.damage, path=str(self._directory), hint=REBUILD_HINT)
-        if self._now.database.meta.format != new_format():
-            raise SnapshotDeferred("the database is not converted to the new format yet")
         with self._gate:
             is_in_file = self._after_commit(Database.complete_file)
             for_digest = self._add_view(self.last_applied, checks_structure=True)
@@ -449,6 +483,19 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _view_for_digest(self, last_applied: LogId) -> DiskView:
         return self._view(last_applied, checks_structure=True)
+
+    def check_stored(self) -> Digest:
+        """Begin to read the whole database, even if the writing thread has failed. Blocks.
+
+        Raises:
+            Damaged: A start would not find the database.
+        """
+        if self._failure is None:
+            return self.digest_view()
+        self._now.database.check_in_place()
+        view = DiskView(self._durable, self.known_damage, checks_structure=True)
+        view.open(self._now.database)
+        return self._digests.of_now(self._durable, lambda: view)
 
     @property
     def damage(self) -> str:
@@ -511,6 +558,10 @@ class DiskStore(KeyValueStore, SendsFile):
         self._quick_reads = 0 if has_waited else self._quick_reads + count
         self.is_slow = has_waited or (self.is_slow and self._quick_reads < QUICK_READS)
 
+    def set_stalled(self, is_stalled: bool) -> None:
+        """Keep reads off the event loop while the node's disk is stalled, before the first of them hangs."""
+        self.is_slow, self._quick_reads = is_stalled, 0
+
     def is_cached(self, key: bytes) -> bool:
         now = self._now
         return now.read.get(key) is not ABSENT or any(key in layer.items for layer in now.layers)
@@ -549,7 +600,7 @@ class DiskStore(KeyValueStore, SendsFile):
             # plain bytes.
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
             try:
-                with self.known_damage.recording(), now.lister.span(start, prefix, changes) as (written, span):
+                with self.known_damage.recording(), Lister(now.database).span(start, prefix, changes) as (written, span):
                     # Otherwise, a layer was written meanwhile, and this read saw only a part of
                     # that layer.
                     if written <= applied:
@@ -580,7 +631,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 return now.database.meta.key_count, now.database.meta.data_bytes
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], b"", b"")
             try:
-                written, key_count, data_bytes = now.lister.counts_after(changes)
+                written, key_count, data_bytes = Lister(now.database).counts_after(changes)
             except Closed:
                 self._check_replaced(now.database)
             except RaftError as error:
@@ -664,7 +715,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- views ------------------------------------------------------------------------------------
 
     def intact_view(self) -> tuple[View, LeftOut | None]:
-        with suppress(Damaged):  # after damage, the database has the entries before the entry that failed
+        with suppress(Damaged, StorageFailed):  # after damage, the database has the entries before the entry that failed
             self.flush()
         path, copy = self._now.database.path, self._directory / f"sending-{secrets.token_hex(4)}{COPY_SUFFIX}"
         try:
@@ -689,15 +740,20 @@ class DiskStore(KeyValueStore, SendsFile):
         with disk_errors("measuring the free space", self._directory):
             return self._files.free_bytes(self._directory)
 
+    def _fit_to_space(self) -> None:
+        self.changes_max = max(CHANGES_MIN, self._free_bytes() // SPACE_PER_CHANGE_BYTES)
+
     def _limit_views(self, database: Database) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""
-        held_bytes = database.wal.held.size
-        if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
+        if not (held_bytes := database.wal.held.size):
+            return
+        if (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
             why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"
-            for view in self._open_views():
+            for view in self._open_views() if held_bytes > HELD_BACK_BYTES_MIN else ():
                 logger.warning("a backup, digest or transfer is cancelled to free disk space: %s", why)
                 view.revoke(why)
-            database.shrink()
+            with database.list_reader.lock:  # a series of lists, as in a deletion, holds frames too
+                database.shrink()
         elif self._held and self._holds_too_much(database):
             for held in filter(None, [reference() for reference in self._held]):
                 held.let_go()
@@ -760,7 +816,8 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         try:
             while (layer := self._next_layer()) is not None:
-                self._commit(layer)
+                with DiskCall(self._directory):
+                    self._commit(layer)
         except RaftError as error:
             self._fail(error)
         except Exception as error:  # noqa: BLE001 (raised by the next `apply`)
@@ -802,7 +859,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         begun, layer, periods = time.monotonic(), self._now.layers[0], 1
         while len(self._now.layers) == 1 and not (self._is_urgent or self._is_closed):
-            if layer.size_bytes > self._growth * LAYER_BYTES:
+            if self._is_full(layer):
                 return
             left = begun + periods * self._write_after_s - time.monotonic()
             if left > 0:
@@ -815,15 +872,18 @@ class DiskStore(KeyValueStore, SendsFile):
     def _commit(self, layer: _Layer) -> None:
         database, applied = self._now.database, layer.applied
         assert applied is not None, "only frozen layers are written"
-        begun = time.monotonic()
+        if layer.failure is not None:
+            raise layer.failure
+        begun, free_pages = time.monotonic(), database.free_pages
         if self._is_parent_in_place():  # the loss of a whole data directory has its own error and advice
             database.check_in_place()
+            self._fit_to_space()
+        vacuum_pages = min(VACUUM_PAGES, self.changes_max - CHANGES_MIN)
         if layer.items or layer.remembered or applied != self._durable:
-            database.write(layer.items, list(layer.remembered.values()), applied, layer.window)
+            database.write(layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages)
         elif database.wal.size() and not self._open_views():
             database.shrink()
-        if database.wal.held.size:
-            self._limit_views(database)
+        self._limit_views(database)
         for job, result in layer.jobs:
             result.set_result(job(database))
         for reference in layer.views:
@@ -832,6 +892,9 @@ class DiskStore(KeyValueStore, SendsFile):
             self._continue_converted(converted)
         if layer.size_bytes > LAYER_BYTES // 2:
             self._write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
+        # While a deletion goes on, the pages that a vacuum would move may be the next to be freed.
+        if vacuum_pages and database.free_pages <= free_pages and not layer.views:
+            self._vacuum(database, applied, layer.window, vacuum_pages)
         with self._gate:
             self._durable = applied
             self._growth = _growth(database.meta.key_count)
@@ -839,6 +902,14 @@ class DiskStore(KeyValueStore, SendsFile):
             read = ReadCache() if layer.items else self._now.read
             self._now = msgspec.structs.replace(self._now, layers=self._now.layers[:-1], read=read)
             self._changed.notify_all()
+
+    def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
+        """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""
+        until = time.monotonic() + VACUUM_S
+        while database.free_pages and not database.wal.held.size and time.monotonic() < until:
+            if self._is_closed or self._is_full(self._now.layers[0]) or len(self._now.layers) > 2:
+                return
+            database.write({}, [], applied, window, pages)
 
     def _is_parent_in_place(self) -> bool:
         try:
@@ -855,7 +926,7 @@ class DiskStore(KeyValueStore, SendsFile):
             database = self._put_in_place(path)
             with self._gate:
                 replaced = self._now
-                self._now = msgspec.structs.replace(replaced, database=database, lister=Lister(database))
+                self._now = msgspec.structs.replace(replaced, database=database)
                 self.verifies_absence = True
             self._discard(replaced)
         finally:

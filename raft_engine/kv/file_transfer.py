@@ -10,31 +10,35 @@ the pages as they arrive. A page that is old or misplaced has a valid checksum, 
 structure need a read in the order of the keys, which is possible only in a complete file. The sender
 has that file, and reads it during the transfer if it is large. Unless the sender is done in time,
 the receiver reads its own copy.
+
+The ordered read ties each key of the index to its row, so `quick_check` is enough, and the slower
+`integrity_check` would add nothing.
+
 Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
 """
 
 from __future__ import annotations
 
 import logging
-import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 import apsw
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import DEMAND, paced
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
-from raft_engine.kv.connections import has_checksums
-from raft_engine.kv.database import Database, Pinned, require_cluster, tables_of
+from raft_engine.kv.connections import has_checksums, uri_of
+from raft_engine.kv.database import Database, Pinned
 from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.stream import digest_steps
+from raft_engine.kv.tables import require_cluster, tables_of
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.gradual_delete import free
@@ -64,36 +68,29 @@ _SCHEMA: Final = (
 logger = logging.getLogger("raft_engine.kv")
 
 
+@dataclass(eq=False, repr=False)
 class HeldDatabase:
     """A `HeldState` with the database file as it was when `view` was taken. Several threads may use
     the object.
 
-    Args:
+    Attributes:
         is_in_file: Whether the checkpoint before `view` was complete, once that is known.
         for_digest: A second view of the same state.
         mark: Begins to compute the digest of a view.
         check: Begins a check of the whole database.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        view: DiskView,
-        is_in_file: Future[bool],
-        files: Files,
-        for_digest: DiskView,
-        mark: Callable[[DiskView], Digest],
-        check: Callable[[], object],
-    ) -> None:
-        self._database = database
-        self._view = view
-        self._is_in_file = is_in_file
-        self._files = files
-        self._for_digest = for_digest
-        self._mark = mark
+    database: Database
+    view: DiskView
+    is_in_file: Future[bool]
+    files: Files
+    for_digest: DiskView
+    mark: Callable[[DiskView], Digest]
+    check: Callable[[], object]
+
+    def __post_init__(self) -> None:
         self._digest: Digest | None = None
         self._is_waiting = False
-        self._check = check
         self._lock = threading.Lock()
         self._size = 0
         self._copy: int | None = None
@@ -101,11 +98,11 @@ class HeldDatabase:
 
     def size(self) -> int:
         try:
-            pinned = self._view.pinned
-            if self._is_in_file.result():
-                self._size = self._database.file_size()
+            pinned = self.view.pinned
+            if self.is_in_file.result():
+                self._size = self.database.file_size()
             else:
-                with self._view.damage.recording():
+                with self.view.damage.recording():
                     self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
         except BaseException:
             self.close()
@@ -117,7 +114,7 @@ class HeldDatabase:
         """Whether all rows and the structure of the file are verified."""
         value = None if self._digest is None else self._digest.value
         is_clean = value is not None and value.done() and not value.cancelled() and value.exception() is None
-        return is_clean and self._for_digest.checks_structure
+        return is_clean and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
         if offset + count >= self._size and not self._may_end() and offset + 1 < self._size:
@@ -127,14 +124,12 @@ class HeldDatabase:
                 self._begin_digest()
             try:
                 if self._copy is not None:
-                    return self._files.pread(self._copy, count, offset)
-                data = self._database.read_file(offset, count)
-                if not self._view.is_open:  # check after the read, because another thread may revoke the view
-                    raise StorageError("the transfer of the database was cancelled", path=str(self._database.path))
+                    return self.files.pread(self._copy, count, offset)
+                data = self.database.read_file(offset, count)
+                if not self.view.is_open:  # check after the read, because another thread may revoke the view
+                    raise StorageError("the transfer of the database was cancelled", path=str(self.database.path))
             except OSError as error:
-                raise StorageError(
-                    f"the database cannot be read: {error.strerror}", path=str(self._database.path)
-                ) from error
+                raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
             return data
 
     def _may_end(self) -> bool:
@@ -143,7 +138,7 @@ class HeldDatabase:
         A check that is half done, and is not slowed down much by clients, ends sooner than the receiver's
         check would. So it is worth waiting for. Any other check is left to the receiver.
         """
-        digest, view = self._digest, self._for_digest
+        digest, view = self._digest, self.for_digest
         if digest is not None and digest.is_over:
             return True
         self._is_waiting |= view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1
@@ -156,24 +151,24 @@ class HeldDatabase:
         """Close the file, which the receiver has found damaged, and let the store look for that damage."""
         self.close()
         with suppress(RaftError):  # the store is closed or has failed
-            self._check()
+            self.check()
 
     def let_go(self) -> None:
         """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
         with self._lock:
-            if self._copying is None and self._size and self._view.is_open:
+            if self._copying is None and self._size and self.view.is_open:
                 self._copying = threading.Thread(target=self._copy_aside, name="kv-copy", daemon=True)
                 self._copying.start()
 
     def close(self) -> None:
         with self._lock:
-            self._view.close()
+            self.view.close()
             if self._digest is None:
-                self._for_digest.close()
+                self.for_digest.close()
             copy, self._copy = self._copy, None
         if copy is not None:
             with suppress(OSError):  # the file has no name, so nothing is left behind
-                free(self._files, copy)
+                free(self.files, copy)
 
     def _copy_aside(self) -> None:
         try:
@@ -184,35 +179,35 @@ class HeldDatabase:
                 error,
             )
         except RaftError as error:
-            if self._view.is_open:
+            if self.view.is_open:
                 logger.warning("a slow snapshot transfer of the database was aborted: %s", error)
             self.close()
 
     def _copy_bytes(self, _path: Path, descriptor: int) -> None:
         for offset in paced(range(0, self._size, WRITE_BEHIND_BYTES)):
-            if not self._view.is_open:
+            if not self.view.is_open:
                 return
-            require_space(self._files, self._database.path.parent, self._size - offset, offset)
-            self._files.pwrite(descriptor, self._database.read_file(offset, WRITE_BEHIND_BYTES), offset)
-            self._files.write_behind(descriptor)
+            require_space(self.files, self.database.path.parent, self._size - offset, offset)
+            self.files.pwrite(descriptor, self.database.read_file(offset, WRITE_BEHIND_BYTES), offset)
+            self.files.write_behind(descriptor)
 
     def _use_copy(self, fill: Callable[[Path, int], None]) -> None:
         """Continue with an unnamed file that `fill` has written, unless this object was closed
         meanwhile.
         """
-        files = self._files
-        path = self._database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
+        files = self.files
+        path = self.database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
         with disk_errors("copying the state machine", path):
             # Space is needed for the copy, and for what a checkpoint may add to the file.
-            require_space(files, path.parent, self._database.file_size() + self._database.wal.held.size)
+            require_space(files, path.parent, self.database.file_size() + self.database.wal.held.size)
             descriptor = files.open(path, create=True)
             try:
                 fill(path, descriptor)
                 with self._lock:
-                    if self._view.is_open:
+                    if self.view.is_open:
                         self._copy, self._size = descriptor, files.size(descriptor)
                         descriptor = -1
-                        self._view.close()
+                        self.view.close()
                         self._begin_digest()
             finally:
                 if descriptor >= 0:
@@ -220,8 +215,8 @@ class HeldDatabase:
                 files.unlink(path)
 
     def _begin_digest(self) -> None:
-        if self._digest is None and self._for_digest.is_open:
-            self._digest = self._mark(self._for_digest)
+        if self._digest is None and self.for_digest.is_open:
+            self._digest = self.mark(self.for_digest)
 
 
 class ArrivingPages:
@@ -257,7 +252,7 @@ class ArrivingPages:
 @contextmanager
 def _expected(path: Path, last_log_id: LogId, cluster_id: str) -> Iterator[Pinned]:
     """Yield a view of a file that nothing else has open, if the file has the right tables, entry and cluster."""
-    with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
+    with closing(Pinned(path, uri_of(path, "mode=ro&immutable=1"))) as pinned:
         if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
             raise Damaged("the database has other tables than those of a key-value store", path=str(path))
         if pinned.last_applied != last_log_id:

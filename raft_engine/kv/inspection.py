@@ -7,17 +7,16 @@ Source: as `storage/inspect/report.py`, which inspects the rest of the data dire
 from __future__ import annotations
 
 import base64
-import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote
 
-from raft_engine.errors import StorageError, StorageFailed
+from raft_engine.errors import ConfigError, StorageError, StorageFailed
 from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, BadCommand, WireOperation, decode_command
+from raft_engine.kv.connections import uri_of
 from raft_engine.kv.database import Pinned
 from raft_engine.kv.disk_store import newest_file
 from raft_engine.kv.wal_owner import require_own_log
@@ -91,6 +90,7 @@ def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
     Raises:
         StorageError: The database is damaged, or a later version wrote it.
         StorageFailed, OSError: The disk failed.
+        ConfigError: A temporary copy is needed, and does not fit.
     """
     files = Files()
     with (
@@ -130,11 +130,14 @@ def _readable(path: Path) -> Iterator[str]:
     """
     wal, index = (path.with_name(f"{path.name}-{name}") for name in ("wal", "shm"))
     if not wal.exists() or wal.stat().st_size == HEADER_BYTES:
-        yield f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1"
+        yield uri_of(path, "mode=ro&immutable=1")
     elif index.exists():
-        yield f"file:{quote(os.fsencode(path))}?mode=ro&readonly_shm=1"
+        yield uri_of(path, "mode=ro&readonly_shm=1")
     else:
         with tempfile.TemporaryDirectory(prefix="raft-inspect-") as directory:
+            if shutil.disk_usage(directory).free < path.stat().st_size + wal.stat().st_size:
+                why = f"{index} is missing, so the database must be copied, but {tempfile.gettempdir()} is too small"
+                raise ConfigError(f"{why}; hint: set TMPDIR to a directory with more space")
             for each in (path, wal):
                 shutil.copy(each, directory)
-            yield f"file:{quote(os.fsencode(Path(directory) / path.name))}?mode=rw"
+            yield uri_of(Path(directory) / path.name)

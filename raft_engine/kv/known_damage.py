@@ -5,11 +5,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
 
-from raft_engine.errors import Damaged, StorageFailed
-
-_READ_ERRORS: Final = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
+from raft_engine.errors import Damaged, StorageFailed, is_unreadable
 
 
 class KnownDamage:
@@ -17,12 +14,14 @@ class KnownDamage:
 
     Attributes:
         reason: The first finding since the record was cleared. The text is empty if nothing was
-            found.
+            found. Proven damage takes the place of a failed read.
+        is_proven: Whether the data were found altered. A failed read says nothing about the data.
         count: The number of findings so far. This number never decreases.
     """
 
     def __init__(self) -> None:
         self.reason = ""
+        self.is_proven = False
         self.count = 0
         self._lock = threading.Lock()
         self._watchers: list[Callable[[], None]] = []
@@ -34,21 +33,20 @@ class KnownDamage:
         """
         self._watchers.append(on_change)
 
-    def record(self, reason: str) -> None:
+    def record(self, reason: str, *, is_proven: bool = True) -> None:
         """Record a finding."""
         with self._lock:
             self.count += 1
-            is_first = not self.reason
-            self.reason = self.reason or reason
-        if is_first:
+            is_new = not self.reason or (is_proven and not self.is_proven)
+            if is_new:
+                self.reason, self.is_proven = reason, is_proven
+        if is_new:
             self._notify()
 
     def record_error(self, error: BaseException) -> None:
         """Record an error if it shows that the data are altered or cannot be read."""
-        if isinstance(error, Damaged):
-            self.record(error.message)
-        elif isinstance(error, StorageFailed) and (error.error_name or "").startswith(_READ_ERRORS):
-            self.record(str(error))
+        if isinstance(error, Damaged | StorageFailed) and is_unreadable(error):
+            self.record(error.message, is_proven=isinstance(error, Damaged))
 
     @contextmanager
     def recording(self) -> Iterator[None]:
@@ -68,7 +66,7 @@ class KnownDamage:
         with self._lock:
             is_cleared = bool(self.reason) and count in (None, self.count)
             if is_cleared:
-                self.reason = ""
+                self.reason, self.is_proven = "", False
         if is_cleared:
             self._notify()
 

@@ -18,8 +18,9 @@ import msgspec
 
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
-from raft_engine.kv.database import ROWS_PER_STATEMENT, Database, Reader, read_blocks, read_meta, read_rows, size_of
+from raft_engine.kv.database import Database
 from raft_engine.kv.extension import library_path
+from raft_engine.kv.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
@@ -124,7 +125,7 @@ class Lister:
 
     def __init__(self, database: Database) -> None:
         self._path = database.path
-        self._reader = Reader(database)
+        self._reader = database.list_reader
 
     @contextlib.contextmanager
     def span(self, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]) -> Iterator[tuple[LogId, Span]]:

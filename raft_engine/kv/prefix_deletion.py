@@ -45,7 +45,7 @@ class Deletion(NamedTuple):
 
 def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: int, limit: int) -> Deletion:
     """Return the deletion of at most `limit` keys. The keys of raftctl are left out. This function blocks."""
-    rows, following = store.scan(prefix, after, limit)
+    rows, following = store.scan(prefix, after, min(limit, store.changes_max))
     if KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX):
         rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
     operations = [(DELETE, key, b"", written) for key, _, written in rows if written <= revision]

@@ -19,8 +19,9 @@ from raft_engine.errors import Damaged
 from raft_engine.kv.building import Builder
 from raft_engine.kv.commands import CHECK, Applied, Command, Delete, decode_command, encode_operations
 from raft_engine.kv.connections import ERRORS, raise_translated
-from raft_engine.kv.database import Pinned, checked_item, checked_remembered
+from raft_engine.kv.database import Pinned
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.tables import checked_item, checked_remembered
 from raft_engine.kv.views import Remembered
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.types.entry import Entry, EntryKind, make_entry

@@ -14,6 +14,7 @@ Source: dissertation 6.3 (idempotency); etcd `mvcc` (revisions).
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,6 +26,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from raft_engine.errors import is_unreadable
 from raft_engine.kv.blocks import PAGE_BYTES
 from raft_engine.kv.commands import (
     ABSENT,
@@ -74,6 +76,9 @@ class KeyValueStore(ABC):
     which the item is in memory.
     """
 
+    changes_max = sys.maxsize
+    """How many keys one commit should change at most, so that it fits into the free disk space."""
+
     verifies_absence = True
     """Whether damage cannot make an existing key seem absent."""
 
@@ -87,6 +92,8 @@ class KeyValueStore(ABC):
         self.known_damage = KnownDamage()
         self._digests = Digests(self.known_damage)
         self.last_applied = BEFORE_LOG
+        self._on_bad_command: Callable[[], None] = lambda: None
+        """Called before an entry that is not a command is skipped. The node may raise to end its engine."""
 
     # --- StateMachine -----------------------------------------------------------------------------
 
@@ -104,13 +111,22 @@ class KeyValueStore(ABC):
         """
         results: list[Result | None] = []
         with self._gate:
-            while len(results) < len(entries):
-                puts: dict[bytes, Item | None] = {}
-                command = collect_puts(entries, results, puts)
-                if puts:
-                    self._change(puts)
-                if len(results) < len(entries):
-                    results.append(self._apply_other(entries[len(results)], command))
+            try:
+                while len(results) < len(entries):
+                    puts: dict[bytes, Item | None] = {}
+                    command = collect_puts(entries, results, puts)
+                    if puts:
+                        self._change(puts)
+                    if len(results) < len(entries):
+                        results.append(self._apply_other(entries[len(results)], command))
+            except BaseException as error:
+                if results:
+                    self.last_applied = entries[len(results) - 1].log_id
+                # A read fails before its entry changes anything, so the state is exactly that
+                # of `last_applied`. It is kept, as `intact_view` may be the only way to save it.
+                if not is_unreadable(error):
+                    self._fail_batch(error)
+                raise
             if entries:
                 last = entries[-1]
                 self.last_applied = LogId(last.term, last.node_id, last.index)
@@ -281,6 +297,9 @@ class KeyValueStore(ABC):
 
     # --- applying ---------------------------------------------------------------------------------
 
+    def _fail_batch(self, error: BaseException) -> None:  # noqa: B027 (nothing outlasts a store in memory)
+        """Make sure that the state which an interrupted `apply` leaves is never stored."""
+
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
         """Apply an entry that is not made of plain puts."""
         data = entry.data
@@ -292,6 +311,7 @@ class KeyValueStore(ABC):
 
     def _apply_command(self, command: Command | BadCommand, data: bytes, entry: Entry) -> Result:
         if isinstance(command, BadCommand):
+            self._on_bad_command()
             return command
         key = command.idempotency_key
         if key is None:

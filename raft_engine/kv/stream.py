@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import operator
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import islice
 from typing import Annotated, Final, Literal
 
@@ -70,6 +70,13 @@ def encode_state(view: View) -> Iterator[bytes]:
     with closing(view):
         yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
         yield from paced(_encode_body(view))
+
+
+def begins_stream(chunk: bytes) -> bool:
+    """Return whether a snapshot's first chunk begins with the head of a stream."""
+    with suppress(*UNREADABLE):
+        return isinstance(_decode(next(_blocks([chunk]), b"")), Head)
+    return False
 
 
 def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:

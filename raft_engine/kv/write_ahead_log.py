@@ -3,9 +3,12 @@
 The checksum VFS covers only the main file. SQLite checks the frames of the write-ahead log at a
 start, but not when it reads them or moves them into the file, where an altered page would get a
 valid checksum. So every commit is moved at once. If a view prevents that, the frames are held: their
-CRCs are kept in memory, each read of a key verifies the frames that it uses, and all frames are
-verified before the next commit or checkpoint.
-Source: sqlite.org/fileformat2.html, section 4; decision 23.
+CRCs are kept in memory, each read of a key verifies the frames that it uses (`verifying_vfs`),
+and all frames are verified before the next commit or checkpoint.
+
+Held frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
+
+Source: sqlite.org/fileformat2.html, section 4; docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -18,10 +21,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
 
-import apsw
-
 from raft_engine.errors import Damaged
-from raft_engine.kv.connections import REBUILD_HINT, base_vfs
+from raft_engine.kv.connections import REBUILD_HINT
 from raft_engine.storage.files import Files
 
 HEADER_BYTES: Final = 32
@@ -43,9 +44,6 @@ class WriteAheadLog:
         held: The part of the log that is not completely in the file. This part is empty if the file
             has every frame.
         held_since: When that part began, on the monotonic clock.
-        vfs: The name of a VFS that verifies each held frame that it reads. That VFS is slower. The
-            name is empty if the path is not UTF-8, because APSW cannot pass such a path to a VFS in
-            Python.
 
     Raises:
         OSError: The file cannot be opened or read. The methods raise this error too.
@@ -60,9 +58,6 @@ class WriteAheadLog:
         self._page_crcs = array("L")
         self._lock = threading.Lock()
         self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on this file
-        name = f"raft-engine-{id(self)}"
-        self._vfs = _VerifyingVfs(name, self)
-        self.vfs = name if _is_utf_8(database.resolve()) else ""
 
     def hold(self, frames: int) -> None:
         """Record the CRCs of the first `frames` frames, as far as they are not known yet."""
@@ -114,40 +109,12 @@ class WriteAheadLog:
             return os.fstat(self.descriptor).st_size if self.descriptor >= 0 else 0
 
     def close(self) -> None:
-        """Close the file, after the connections that use `vfs`. May be called repeatedly."""
+        """Close the file, after the connections that read it. May be called repeatedly."""
         with self._lock:
             descriptor, self.descriptor = self.descriptor, -1
         if descriptor >= 0:
-            self._vfs.unregister()
             self._files.close(descriptor)
 
     def _read(self, count: int, offset: int) -> bytes:
         with self._lock:
             return self._files.pread(self.descriptor, count, offset) if self.descriptor >= 0 else b""
-
-
-def _is_utf_8(path: Path) -> bool:
-    return os.fsencode(path).decode("utf-8", "replace") == str(path)
-
-
-class _VerifyingVfs(apsw.VFS):
-    def __init__(self, name: str, log: WriteAheadLog) -> None:
-        super().__init__(name, base_vfs())
-        self._log = log
-
-    def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 (APSW's name)
-        if flags[0] & apsw.SQLITE_OPEN_WAL:
-            return _VerifyingFile(self._log, name, flags)
-        return apsw.VFSFile(base_vfs(), name, flags)
-
-
-class _VerifyingFile(apsw.VFSFile):
-    def __init__(self, log: WriteAheadLog, name: str | apsw.URIFilename | None, flags: list[int]) -> None:
-        super().__init__(base_vfs(), name, flags)
-        self._log = log
-
-    def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802 (APSW's name)
-        data = super().xRead(amount, offset)
-        if not self._log.is_intact(data, offset):
-            raise apsw.exception_for(apsw.SQLITE_IOERR_DATA)
-        return data

@@ -43,6 +43,15 @@ def alter(path: Path, offset: int, data: bytes) -> None:
         file.write(content)
 
 
+def free_pages(data: bytes) -> list[int]:
+    """Return the offsets of the first page of the list of free pages (its trunk), and of the pages that it names."""
+    trunk = (int.from_bytes(data[32:36]) - 1) * PAGE_BYTES
+    if not 0 < trunk <= len(data) - PAGE_BYTES:
+        return []
+    _next, count, *numbers = struct.unpack_from(f">{PAGE_BYTES // 4}I", data, trunk)
+    return [trunk, *((number - 1) * PAGE_BYTES for number in numbers[:count])]
+
+
 @contextmanager
 def without_checksums() -> Iterator[None]:
     """Behave as if APSW lacked the checksum VFS, so that new databases have format 1."""

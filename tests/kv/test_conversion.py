@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 import shutil
+import threading
 from contextlib import closing
 
 import pytest
 
-from raft_engine.errors import SnapshotDeferred
 from raft_engine.kv import conversion, disk_store
 from raft_engine.kv.commands import Delete, Put
 from raft_engine.kv.disk_store import DiskStore
@@ -17,6 +17,8 @@ from raft_engine.storage.files import Files
 from tests.kv.database_files import alter, execute, without_checksums
 from tests.kv.entries import Log, digest
 from tests.polling import wait_until
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -48,9 +50,11 @@ def names(directory):
 
 def test_writes_between_all_steps_are_in_the_new_file(old, tmp_path, monkeypatch):
     draw, catch_up, steps = random.Random(1), conversion._Attempt._catch_up, []
+    is_open = threading.Event()  # the conversion may begin before `store` is assigned
     shutil.copytree(old[0], tmp_path / "twin")
 
     def write_and_catch_up(attempt):
+        assert is_open.wait(120)
         if not attempt.copied.done():
             keys = {b"%d%03d" % (draw.randrange(6), draw.randrange(1000)) for _ in range(200)}
             steps.append([Put(key, bytes(draw.randrange(90))) if draw.random() < 0.6 else Delete(key) for key in keys])
@@ -60,6 +64,7 @@ def test_writes_between_all_steps_are_in_the_new_file(old, tmp_path, monkeypatch
 
     monkeypatch.setattr(conversion._Attempt, "_catch_up", write_and_catch_up)
     with converting(old[0]) as store, closing(DiskStore(tmp_path / "twin")) as twin:
+        is_open.set()
         wait_until(lambda: store.verifies_absence)
         for number, operations in enumerate([*steps, [Put(b"after", b"")]], 1):
             Log(twin).operate(*operations, idempotency_key=b"step%d" % number)
@@ -107,7 +112,7 @@ def test_a_crash_at_any_step_leaves_the_whole_state(old, tmp_path):
     assert set(formats) == {False, True}
 
 
-def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
+def test_it_waits_for_space_and_the_old_file_is_sent_meanwhile(old, tmp_path):
     class Small(Files):
         free = 100_000
 
@@ -119,8 +124,13 @@ def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
         [alarm] = store.alarms(1)
         assert (alarm.code, "0.1 MiB are" in alarm.detail) == ("state_unchecked", True)
         assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
-        with pytest.raises(SnapshotDeferred):
-            store.hold_file()
+        with closing(store.hold_file()) as held:
+            (sent := tmp_path / "sent").write_bytes(held.read(0, held.size()))
+        with converting(tmp_path / "receiver", Files()) as receiver:
+            receiver.check_file(sent, store.last_applied, lambda _share: None)
+            receiver.restore_file(sent, store.last_applied)
+            wait_until(lambda: receiver.verifies_absence)
+            assert digest(receiver) == old[1]
         files.free = 10**9
         wait_until(lambda: store.verifies_absence)
         assert (digest(store), store.alarms(1)) == (old[1], ())
@@ -142,15 +152,17 @@ def test_damage_gets_no_checksum(old, damage, message):
 
 
 def test_an_installed_snapshot_is_not_replaced_by_the_conversion(old, monkeypatch):
-    newer, copy = Log(MemoryStore()), conversion._Attempt._copy
+    newer, copy, is_open = Log(MemoryStore()), conversion._Attempt._copy, threading.Event()
     for _ in range(20):
         newer.put(b"newer")
 
     def copy_and_install(attempt):
         copy(attempt)
+        assert is_open.wait(120)
         store.restore(newer.store.snapshot(), newer.store.last_applied)
 
     monkeypatch.setattr(conversion._Attempt, "_copy", copy_and_install)
     with converting(old[0]) as store:
+        is_open.set()
         wait_until(lambda: store.verifies_absence and names(old[0]) == ["state-2.db"])
         assert digest(store) == digest(newer.store)

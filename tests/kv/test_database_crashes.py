@@ -21,13 +21,16 @@ import pytest
 
 from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Delete, Put, encode_operations, encode_put
-from raft_engine.kv.database import Database, Meta, write_meta
+from raft_engine.kv.database import Database
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.tables import Meta, write_meta
 from raft_engine.storage.files import Files
 from raft_engine.testing.sim.disk import SECTOR_BYTES
 from raft_engine.types.entry import Entry
 from tests.kv.entries import digest, entry
+
+pytestmark = pytest.mark.slow
 
 NAME, WAL = "state-1.db", "state-1.db-wal"
 LOG_END = 60
@@ -170,7 +173,7 @@ def test_the_newest_commits_may_be_gone_with_the_power_and_nothing_but_they(reco
     assert {0, 12, 24} <= set(seen)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_checkpoint_that_is_cut_anywhere_loses_nothing(recorded: list[Step], tmp_path: Path):
     step = recorded[3]
     assert len(sectors(step.before[NAME], step.after[NAME])) > 20
@@ -185,15 +188,13 @@ def test_a_killed_process_loses_no_commit(recorded: list[Step], tmp_path: Path):
 
 def test_an_applied_index_that_is_written_before_its_data_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """These tests can fail."""
-    write = Database._write
+    write = Database.write
 
-    def in_two_transactions(self, changes, remembered, applied, window):
+    def in_two_transactions(self, changes, remembered, applied, window, vacuum_pages):
         write_meta(self._writer, Meta(applied, self.meta.key_count, self.meta.data_bytes, *window))
-        self._writer.execute("COMMIT")
-        self._writer.execute("BEGIN IMMEDIATE")
-        return write(self, changes, remembered, applied, window)
+        write(self, changes, remembered, applied, window, vacuum_pages)
 
-    monkeypatch.setattr(Database, "_write", in_two_transactions)
+    monkeypatch.setattr(Database, "write", in_two_transactions)
     step = list(steps(tmp_path / "recorded"))[1]
     with pytest.raises((AssertionError, Damaged)):
         all_found(step, tmp_path / "sm")

@@ -215,6 +215,7 @@ def test_a_node_that_catches_up_over_old_marks_walks_over_its_keys_for_the_newes
     assert marks[-1:] == walks.ended
 
 
+@pytest.mark.slow
 def test_an_older_mark_that_was_interrupted_has_its_digest_on_request(walks, monkeypatch):
     log, singly = Log(), Log()
     expected = []

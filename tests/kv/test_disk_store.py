@@ -38,8 +38,9 @@ from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry,
 
 
 @pytest.fixture(autouse=True)
-def kind(tmp_path):
-    """Only the disk here."""
+def kind(tmp_path, monkeypatch):
+    """Only the disk here. No idle commit writes a layer before it is due."""
+    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
     STORES.kind, STORES.directory = "disk", tmp_path
     yield
     STORES.close()
@@ -92,6 +93,7 @@ def test_everything_is_there_again_after_closing(open_store):
     assert expected.remembered_count == after.remembered_count
 
 
+@pytest.mark.slow
 def test_only_what_waits_counts_towards_a_full_layer(open_store):
     """Values that were replaced before they were written are gone: they need no room, and nothing
     is written for them.
@@ -139,6 +141,7 @@ def test_its_files_are_private(open_store, tmp_path):
     assert {0o600} == {path.stat().st_mode & 0o777 for path in (tmp_path / "sm").iterdir()}
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(st.lists(st.integers(1, 9), min_size=1, max_size=12))
 def test_memory_and_disk_have_the_same_state_however_it_is_batched(batches):
@@ -170,7 +173,7 @@ while True:
 """
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_killed_process_leaves_the_state_of_the_index_it_names(open_store, tmp_path):
     """It may be behind what was applied, as the log has the rest; but data and index always belong
     together.
@@ -213,6 +216,7 @@ def check_is_some_earlier_state(store: DiskStore, newest: int) -> int:
     return index
 
 
+@pytest.mark.slow
 def test_a_write_ahead_log_cut_anywhere_leaves_an_earlier_state(open_store, tmp_path):
     source = open_store()
     view = source.present_view()  # noqa: F841 (keeps the commits in the write-ahead log)
@@ -228,6 +232,7 @@ def test_a_write_ahead_log_cut_anywhere_leaves_an_earlier_state(open_store, tmp_
     assert max(found) < 60
 
 
+@pytest.mark.slow
 def test_a_torn_write_in_the_write_ahead_log_leaves_an_earlier_state(open_store, tmp_path):
     source = open_store()
     view = source.present_view()  # noqa: F841 (keeps the commits in the write-ahead log)
@@ -277,6 +282,7 @@ class FailingFiles(Files):
         super().unlink(path)
 
 
+@pytest.mark.slow
 def test_a_restore_that_fails_anywhere_leaves_the_old_state_or_the_new_one(open_store, tmp_path):
     chunks: Sequence[bytes] = list(state_after(90).snapshot())
     outcomes = set()
@@ -387,7 +393,7 @@ def test_a_file_that_is_no_database_is_damaged(open_store, tmp_path):
     with pytest.raises(Damaged, match=r"file is not a database.*raftctl rejoin-node") as refused:
         open_store()
     held = [each.resolve() for each in Path("/proc/self/fd").iterdir()]
-    assert not [each for each in held if each.is_relative_to(tmp_path)], f"left open by {refused.value!r}"
+    assert not [each for each in held if each.is_relative_to(tmp_path.resolve())], f"left open by {refused.value!r}"
 
 
 def test_an_altered_applied_index_is_noticed(open_store, tmp_path):
@@ -405,7 +411,7 @@ def test_missing_rows_are_noticed_by_a_snapshot(open_store, tmp_path):
 
 
 def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "FORMAT", 3)
+    monkeypatch.setattr("raft_engine.kv.tables.FORMAT", 3)
     open_store().close()
     monkeypatch.undo()
     with pytest.raises(NewerFormat, match=r"format 3\b.*up to 2"):
@@ -543,6 +549,7 @@ def test_layers_grow_with_the_store(open_store, monkeypatch):
     assert not store.may_take_long()
 
 
+@pytest.mark.slow
 def test_applying_waits_when_too_much_is_not_written_yet(open_store, monkeypatch):
     store = open_store(write_after_s=60)
     largest = 0

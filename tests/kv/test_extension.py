@@ -16,7 +16,7 @@ from raft_engine.errors import Damaged
 from raft_engine.kv import extension
 from raft_engine.kv.blocks import BLOCK_BYTES, BLOCK_ROWS_MAX, pack_blocks
 from raft_engine.kv.connections import connect
-from raft_engine.kv.database import TABLES, insert, item_crc, read_blocks, read_rows
+from raft_engine.kv.tables import TABLES, insert, item_crc, read_blocks, read_rows
 from tests.c_modules import ROOT, build
 
 PATH = Path(":memory:")
@@ -58,6 +58,7 @@ def assert_equal(connection, start=b"", end=None):
     assert list(read_blocks(connection, PATH, start, end)) == plain
 
 
+@pytest.mark.slow
 @given(st.dictionaries(KEYS, st.tuples(VALUES, REVISIONS), max_size=40), st.binary(max_size=1), st.none() | KEYS)
 def test_both_readers_return_the_same_blocks(items, start, end):
     with database(items) as connection:

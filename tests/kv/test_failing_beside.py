@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from raft_engine import open_raft
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.interface import WorksBeside
 from tests.ports import free_ports
+
+pytestmark = pytest.mark.slow
 
 
 async def test_it_ends_at_once_though_nothing_more_is_applied(tmp_path):
@@ -17,6 +21,7 @@ async def test_it_ends_at_once_though_nothing_more_is_applied(tmp_path):
     [port] = free_ports(1)
     raft = await open_raft(tmp_path / "node", node_id=1, members={1: f"127.0.0.1:{port}"}, state_machine=store)
     await raft.wait(120).leader()
+    await raft.client_write(encode_put(b"small", b""))  # a new leader may not have applied its first entry yet
     await asyncio.to_thread(store.flush)
     store._now.database._writer.execute("PRAGMA max_page_count = 1")
     await raft.client_write(encode_put(b"big", bytes(100_000)))

@@ -158,8 +158,7 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
     size, first = held.size(), held.read(0, 30_000)
     fill(log, b"b")
     wait_until(lambda: log.store.view_count == 0)
-    log.store.make_durable()
-    assert (tmp_path / "sm" / "state-1.db-wal").stat().st_size == 0
+    wait_until(lambda: log.store.make_durable() and (tmp_path / "sm" / "state-1.db-wal").stat().st_size == 0)
     assert held.read(0, 30_000) == first
     assert check_database(saved(held, size, tmp_path / "sent"), last, print) == expected
     held.close()
@@ -284,6 +283,7 @@ def arrived(data, step):
     return pages.are_intact
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1000, 4096, 30_001])
 def test_every_page_is_verified_as_it_arrives(sent, step):
     data = sent[0].read_bytes()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from raft_engine.errors import ConfigError
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.inspection import describe_state_machine
 from tests.kv.entries import Log
@@ -56,6 +58,7 @@ print(json.dumps(describe_state_machine(Path(sys.argv[1]))))
 """
 
 
+@pytest.mark.slow
 def test_the_store_of_a_running_process_is_described_without_a_trace(log, tmp_path):
     before = contents_of(tmp_path / "sm")
     command = [sys.executable, "-c", DESCRIBE, str(tmp_path / "sm")]
@@ -75,6 +78,14 @@ def test_what_a_crash_left_is_described_without_a_trace(log, tmp_path, with_inde
     report, problems = describe_state_machine(left)
     assert (EXPECTED, []) == ({key: report.get(key) for key in EXPECTED}, problems)
     assert before == contents_of(left)
+
+
+def test_a_full_temporary_directory_is_no_problem_of_the_data(log, tmp_path, monkeypatch):
+    left = shutil.copytree(tmp_path / "sm", tmp_path / "left", ignore=shutil.ignore_patterns("*-shm"))
+    full = shutil.disk_usage(tmp_path)._replace(free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: full)
+    with pytest.raises(ConfigError, match="TMPDIR"):
+        describe_state_machine(left)
 
 
 def test_a_write_ahead_log_with_nothing_but_its_header_hides_nothing(log, tmp_path):

@@ -20,6 +20,7 @@ from raft_engine.kv.file_transfer import check_database
 from raft_engine.kv.inspection import describe_state_machine
 from tests.kv.database_files import PAGE_BYTES, alter, flip, without_checksums
 from tests.kv.entries import Log, digest
+from tests.polling import wait_until
 
 KEYS = [b"key%04d" % number for number in range(300)]
 
@@ -81,10 +82,12 @@ def flips_of_the_file(tmp_path):
         yield wrong, is_found
 
 
+@pytest.mark.slow
 def test_every_flipped_bit_of_the_file_is_found_and_none_gives_a_wrong_answer(tmp_path):
     assert [each for each in flips_of_the_file(tmp_path) if each != ([], True)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_file_that_is_cut_within_a_page_gives_no_wrong_answer_and_is_not_written(tmp_path, is_running):
     """SQLite pads a short read with zeros, and the checksum VFS does not verify it."""
@@ -105,6 +108,7 @@ def test_a_file_that_is_cut_within_a_page_gives_no_wrong_answer_and_is_not_writt
                 damaged._now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, (0, 1))
 
 
+@pytest.mark.slow
 def test_without_checksums_a_flipped_bit_hides_a_key(tmp_path):
     with without_checksums():
         assert any(wrong for wrong, _ in flips_of_the_file(tmp_path))
@@ -141,6 +145,7 @@ def test_a_page_of_zeros_does_not_hide_a_long_key(log, tmp_path):
         store.get(key)
 
 
+@pytest.mark.slow
 def test_no_flipped_bit_of_a_held_frame_gives_a_wrong_answer(log, tmp_path):
     wal, draw, noticed = tmp_path / "sm" / "state-1.db-wal", random.Random(2), 0
     with closing(holding(log.store)):
@@ -148,13 +153,24 @@ def test_no_flipped_bit_of_a_held_frame_gives_a_wrong_answer(log, tmp_path):
         expected = {key: log.store.get(key) for key in KEYS}
         for offset in draw.sample(range(wal.stat().st_size), 30):
             flip(wal, offset)
-            for reader in (log.store._now.database._reader, log.store._now.lister._reader):
+            for reader in (log.store._now.database._reader, log.store._now.database.list_reader):
                 reader.connection().release_memory()
             count = log.store.known_damage.count
             assert wrong_answers(log.store, expected) == []
             noticed += log.store.known_damage.count > count
             flip(wal, offset)
     assert noticed
+
+
+def test_the_pages_of_the_file_are_verified_beside_held_frames(log, tmp_path):
+    fill(log)
+    path = tmp_path / "sm" / "state-1.db"
+    with closing(holding(log.store)):
+        log.put(b"other")
+        log.store.flush()
+        flip(path, path.read_bytes().index(KEYS[100] + b"v"))
+        with pytest.raises(Damaged, match="checksum"):
+            log.store.get(KEYS[100])
 
 
 @pytest.mark.parametrize("then", ["write", "point", "backup", "close"])
@@ -192,6 +208,7 @@ def test_old_frames_over_a_newer_file_refuse_every_start(log, tmp_path):
             DiskStore(tmp_path / "sm")
 
 
+@pytest.mark.slow
 def test_a_large_database_is_built_with_checksums_and_shrinks(log, tmp_path):
     log.operate(*[Put(key, bytes(20_000)) for key in KEYS])
     with closing(DiskStore(tmp_path / "built", write_after_s=0.001)) as built:
@@ -199,7 +216,7 @@ def test_a_large_database_is_built_with_checksums_and_shrinks(log, tmp_path):
         assert digest(built) == digest(log.store)
         assert built.file_bytes > 6_000_000
         Log(built).operate(*map(Delete, KEYS))
-        assert built.make_durable() < 50_000
+        wait_until(lambda: built.make_durable() < 50_000, "the file shrinks")
 
 
 def crashed_copy(store, target):

@@ -111,6 +111,7 @@ def test_a_file_that_is_cut_short_gives_what_is_left(database):
     assert b"key-0300" in salvaged(database)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_no_damage_yields_a_wrong_value_or_hides_a_loss(database, seed):
     dice = random.Random(seed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import chain
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -55,6 +56,7 @@ def test_a_bucket_is_copied_only_once_after_freezing():
     assert all(a is b for a, b in zip(first[1:], second[1:], strict=True))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=2)), max_size=200),
     st.binary(max_size=2),

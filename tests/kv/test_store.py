@@ -169,7 +169,7 @@ def test_another_command_with_a_used_idempotency_key_is_not_reported_as_done(log
     assert log.store.get(b"k") == (b"v", 1)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.slow
 def test_the_oldest_idempotency_key_is_forgotten_first():
     store = new_store()
     writes = [encode_put(b"k", b"v", None, b"%d" % i) for i in range(REMEMBERED_MAX + 1)]
@@ -255,6 +255,7 @@ def holds(model: dict, operation) -> bool:
     return operation.condition is None or revision == operation.condition.revision
 
 
+@pytest.mark.slow
 @given(COMMANDS)
 def test_the_store_agrees_with_a_dict(commands):
     log, model = Log(), {}
@@ -275,6 +276,7 @@ def test_the_store_agrees_with_a_dict(commands):
     assert sum(len(key) + len(value) for key, (value, _) in model.items()) == log.store.data_bytes
 
 
+@pytest.mark.slow
 @given(COMMANDS, st.integers(1, 7))
 def test_how_entries_are_batched_does_not_matter(commands, batch_entries):
     entries = [entry(i, encode_operations(operations)) for i, operations in enumerate(commands, start=1)]
@@ -290,7 +292,7 @@ def test_how_entries_are_batched_does_not_matter(commands, batch_entries):
 # --- readers in other threads ---
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_list_in_another_thread_never_shows_half_an_entry(eager_threads):
     """Every entry gives all keys the same value; each list must show one value only."""
     width = 50
@@ -319,7 +321,7 @@ def test_a_list_in_another_thread_never_shows_half_an_entry(eager_threads):
     assert mixed == []
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_what_one_entry_wrote_is_there_for_other_threads_all_at_once(eager_threads):
     """Every entry writes both keys, so a reader that has seen one new value must find the other at
     least as new.
@@ -354,6 +356,7 @@ def test_what_one_entry_wrote_is_there_for_other_threads_all_at_once(eager_threa
 _ODD_KEYS = st.lists(st.sampled_from([b"a", b"\n", b"\0", b"\xff"]), min_size=1, max_size=3).map(b"".join)
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], derandomize=True, deadline=None)
 @given(
     st.sets(_ODD_KEYS), st.dictionaries(_ODD_KEYS, st.booleans()), st.sampled_from([b"", b"a", b"\xff"]), st.integers(1, 4)

@@ -38,6 +38,7 @@ def log() -> Log:
     return log
 
 
+@pytest.mark.slow
 def test_a_restored_store_has_the_same_items_size_position_and_digest(log):
     copy = copy_of(log.store)
     assert contents(log.store) == contents(copy)
@@ -52,6 +53,7 @@ def test_a_restored_store_knows_repeated_commands(log):
     assert ConditionFailed(b"k", None, duplicate=True) == copy.put(b"k", b"v", Condition(revision=9), b"refused")
 
 
+@pytest.mark.slow
 def test_a_restored_store_goes_on_like_the_original(log):
     copy = Log(copy_of(log.store))
     for each in (log, copy):
@@ -61,6 +63,7 @@ def test_a_restored_store_goes_on_like_the_original(log):
     assert digest(log.store) == digest(copy.store)
 
 
+@pytest.mark.slow
 def test_restoring_replaces_what_was_there(log):
     other = Log()
     other.put(b"left over", b"v", None, b"forgotten")
@@ -86,6 +89,7 @@ def test_blocks_are_bounded_in_bytes_and_rows(log):
     assert max(map(len, rows)) == BLOCK_ROWS_MAX
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 50), min_size=1))
 def test_it_does_not_matter_where_the_stream_is_cut(sizes):
     log = Log()
@@ -171,6 +175,7 @@ def test_a_stream_of_a_later_version_is_refused_as_such(log):
         restored([len(body).to_bytes(4, "little") + body], log.store.last_applied)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_a_damaged_stream_is_damaged_or_harmless_but_never_another_exception(data):
     log = Log()

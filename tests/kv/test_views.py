@@ -13,6 +13,7 @@ from raft_engine.kv.commands import Delete, Put, encode_operations
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.kv.entries import Log, contents, entry, new_store
+from tests.polling import wait_until
 
 
 def restored(chunks, last_log_id) -> KeyValueStore:
@@ -38,6 +39,7 @@ def test_a_snapshot_does_not_show_what_was_applied_after_it_began():
     assert before == contents(restored(chunks, moment))
 
 
+@pytest.mark.slow
 def test_a_snapshot_half_read_does_not_show_changes_in_its_second_half():
     log = filled(4000)
     before, moment = contents(log.store), log.store.last_applied
@@ -71,6 +73,7 @@ def test_a_snapshot_goes_on_when_the_store_is_restored_from_another_one():
     assert before == contents(restored(chunks, moment))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from([b"a", b"b", b"c"])), min_size=1, max_size=30), st.data())
 def test_a_view_taken_anywhere_shows_that_moment(changes, data):
     log = Log()
@@ -85,7 +88,7 @@ def test_a_view_taken_anywhere_shows_that_moment(changes, data):
     assert expected == contents(restored(chunks, moment))
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_view_is_consistent_while_another_thread_applies(eager_threads):
     """Each entry writes the same number under all keys, so a view that shows two numbers has seen
     half an entry.
@@ -130,6 +133,7 @@ def test_a_view_is_released_when_it_was_read_to_its_end():
     assert store.view_count == 0
 
 
+@pytest.mark.slow
 def test_a_view_is_released_when_its_reader_stops_half_way():
     store = filled(3000).store
     chunks = store.snapshot()
@@ -139,10 +143,11 @@ def test_a_view_is_released_when_its_reader_stops_half_way():
     assert store.view_count == 0
 
 
+@pytest.mark.slow
 def test_a_view_that_is_never_read_is_released():
     store = filled(10).store
     chunks = store.snapshot()
     assert store.view_count == 1
     del chunks
     gc.collect()
-    assert store.view_count == 0
+    wait_until(lambda: store.view_count == 0)  # the writing thread holds a view while it opens it
