@@ -54,6 +54,7 @@ from raft_engine.storage.interface import LogState as LogState
 from raft_engine.storage.interface import LogStorage as LogStorage
 from raft_engine.storage.interface import SnapshotStorage as SnapshotStorage
 from raft_engine.storage.interface import StateMachine as StateMachine
+from raft_engine.storage.interface import SuppliesDigest as SuppliesDigest
 from raft_engine.transport.interface import Transport as Transport
 from raft_engine.types.entry import Entry as Entry
 from raft_engine.types.entry import EntryKind as EntryKind

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeVar
@@ -151,22 +152,17 @@ class _ShippedSnapshot:
         """Do nothing, as nothing is held."""
 
 
+@dataclass(eq=False, repr=False)
 class BackupMaker:
     """Creates the backups of one engine, and closes them when the engine stops."""
 
-    def __init__(
-        self,
-        me: PeerId,
-        snapshots: SnapshotStorage,
-        state_machine: StateMachine,
-        names: Callable[[], ClusterNames],
-        hold_present: Callable[[], tuple[SnapshotMeta, HeldSnapshot]],
-    ) -> None:
-        self._hold_present = hold_present
-        self._me = me
-        self._snapshots = snapshots
-        self._state_machine = state_machine
-        self._names = names
+    me: PeerId
+    snapshots: SnapshotStorage
+    state_machine: StateMachine
+    names: Callable[[], ClusterNames]
+    hold_present: Callable[[], tuple[SnapshotMeta, HeldSnapshot]]
+
+    def __post_init__(self) -> None:
         self._open: list[Backup | BackupStream] = []
         self._over = threading.Event()
 
@@ -222,9 +218,7 @@ class BackupMaker:
         describe = await self._begin(backup_id, confirm)
         if store.last_applied == BEFORE_LOG:
             raise Refused(
-                Refusal(
-                    RefusalCode.BLANK, f"node {self._me.node_id} has applied nothing yet, so there is nothing to back up"
-                )
+                Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
         while True:
             view, left_out = await asyncio.to_thread(
@@ -246,18 +240,18 @@ class BackupMaker:
         taken_at = Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
         if confirm is not None:
             await confirm()
-        names = self._names()
+        names = self.names()
         return lambda last_log_id, membership: BackupDescription(
             cluster=names.cluster,
             cluster_id=names.cluster_id,
-            node_id=self._me.node_id,
-            incarnation=self._me.incarnation,
+            node_id=self.me.node_id,
+            incarnation=self.me.incarnation,
             taken_at=taken_at,
             last_log_id=last_log_id,
             current=confirm is not None,
             id=backup_id,
             membership=membership,
-            state_machine=kind_of(self._state_machine),
+            state_machine=kind_of(self.state_machine),
             program=f"raft_engine {__version__}",
         )
 
@@ -278,17 +272,17 @@ class BackupMaker:
     def _hold_newest(self) -> tuple[SnapshotMeta, HeldSnapshot]:
         """Hold the newest snapshot and return it. Retry if the snapshot is replaced before it is held."""
         for _ in range(_HOLDS_MAX):
-            meta = self._snapshots.newest()
+            meta = self.snapshots.newest()
             if meta is None:
                 break
             if meta.is_point:
-                return self._hold_present()
-            if not isinstance(self._snapshots, HoldsSnapshots):
-                return meta, _ShippedSnapshot(self._snapshots, meta)
+                return self.hold_present()
+            if not isinstance(self.snapshots, HoldsSnapshots):
+                return meta, _ShippedSnapshot(self.snapshots, meta)
             try:
-                return meta, self._snapshots.hold(meta)
+                return meta, self.snapshots.hold(meta)
             except StorageError:
-                if self._snapshots.newest() == meta:
+                if self.snapshots.newest() == meta:
                     raise
         raise StorageError("the snapshot was removed just as the backup was starting", path="the snapshot")
 

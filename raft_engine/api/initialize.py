@@ -7,7 +7,7 @@
 Every initial member calls `initialize` with the same members before its engine first starts. The
 application must ensure that all nodes pass the same members. (`open_raft` and `raft-engine serve`
 ensure this themselves: they ask all members first, and store the answer.) Source: openraft
-`raft/api/management.rs` (`initialize`); docs/decisions/0009-incarnations-and-bootstrap.md.
+`raft/api/management.rs` (`initialize`); docs/internals/design.md.
 """
 
 from __future__ import annotations

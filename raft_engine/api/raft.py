@@ -75,7 +75,7 @@ class Raft(Writes, EngineView):
         self._use(running)
         EngineView.__init__(self, running.loop, watch or running.loop.watch)
         self.state_machine = running.state_machine
-        self.trigger = Trigger(self._ask)
+        self.trigger = Trigger(self._ask, lambda: self._running.log)
         self.progress = Progresses(self._watch)
 
     def _use(self, running: RunningEngine) -> None:
@@ -137,7 +137,7 @@ class Raft(Writes, EngineView):
             membership=membership_at(restored),
             ended=over.set,
         )
-        raft = cls(RunningEngine(loop, transport, state_machine, snapshots, over, names))
+        raft = cls(RunningEngine(loop, transport, state_machine, snapshots, over, names, log))
         try:
             await transport.start(loop)
         except BaseException:
@@ -375,14 +375,11 @@ class Raft(Writes, EngineView):
 
         self._check_trusted()
 
-        async def confirm() -> None:
-            await self.read_index(timeout_s=CONFIRMED_WITHIN_S)
-
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._running.backups.make(
                     backup_id=backup_id,
-                    confirm=None if stale else confirm,
+                    confirm=None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S),
                     cover=lambda: self.trigger.snapshot(wait_s=SNAPSHOT_WAIT_S),
                 )
         except TimeoutError:

@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raft_engine.api.backup import BackupMaker, ClusterNames
 from raft_engine.errors import RaftError
 from raft_engine.runtime.loop import EngineLoop
-from raft_engine.storage.interface import SnapshotStorage, StateMachine
+from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
 from raft_engine.transport.interface import Transport
 
 logger = logging.getLogger("raft_engine.runtime.raft")
 
 
+@dataclass(eq=False, repr=False)
 class RunningEngine:
     """Holds everything that belongs to one run. A `Raft` that outlasts its engine replaces this object.
 
@@ -25,28 +27,26 @@ class RunningEngine:
         closing: The task that releases the resources after the loop has ended.
     """
 
-    def __init__(
-        self,
-        loop: EngineLoop,
-        transport: Transport,
-        state_machine: StateMachine,
-        snapshots: SnapshotStorage,
-        over: asyncio.Event,
-        names: Callable[[], ClusterNames],
-    ) -> None:
-        self.loop = loop
-        self.state_machine = state_machine
-        self.snapshots = snapshots
-        self.over = over
-        self.owned: list[Callable[[], None]] = []
-        self.flags = loop.watch.latest.runtime_flags
-        self.backups = BackupMaker(loop.watch.latest.me, snapshots, state_machine, names, loop.apply_worker.hold_snapshot)
-        self.closing = asyncio.create_task(self._close_when_over(transport), name="raft-close")
+    loop: EngineLoop
+    transport: Transport
+    state_machine: StateMachine
+    snapshots: SnapshotStorage
+    over: asyncio.Event
+    names: Callable[[], ClusterNames]
+    log: LogStorage
 
-    async def _close_when_over(self, transport: Transport) -> None:
+    def __post_init__(self) -> None:
+        self.owned: list[Callable[[], None]] = []
+        self.flags = self.loop.watch.latest.runtime_flags
+        self.backups = BackupMaker(
+            self.loop.watch.latest.me, self.snapshots, self.state_machine, self.names, self.loop.apply_worker.hold_snapshot
+        )
+        self.closing = asyncio.create_task(self._close_when_over(), name="raft-close")
+
+    async def _close_when_over(self) -> None:
         await self.over.wait()
         try:
-            await transport.close()
+            await self.transport.close()
         except (RaftError, OSError) as error:
             logger.warning("closing the transport: %s", error)
         await asyncio.to_thread(self.backups.close)

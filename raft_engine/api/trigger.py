@@ -7,7 +7,12 @@ Source: openraft `raft/trigger.rs`.
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Awaitable, Callable
+from typing import cast
+
+from msgspec.structs import replace
 
 from raft_engine.core.events import (
     AllowNextRevertRequested,
@@ -20,6 +25,7 @@ from raft_engine.core.events import (
     TransferLeaderRequested,
 )
 from raft_engine.errors import RaftError, refused, revert_refused, transfer_refused
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Ticket
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Outcome, Refusal, TriggerOutcome
 
@@ -36,8 +42,8 @@ class Trigger:
     if too many requests are waiting, and `Fatal` if the engine has stopped.
     """
 
-    def __init__(self, ask: Ask) -> None:
-        self._ask = ask
+    def __init__(self, ask: Ask, log: Callable[[], object] = lambda: None) -> None:
+        self._ask, self._log = ask, log
 
     async def elect(
         self, pre_vote: bool = True, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
@@ -98,6 +104,8 @@ class Trigger:
     ) -> TriggerOutcome:
         """Delete this node's log entries up to an index, as far as its snapshot covers them.
 
+        Unlike an automatic purge, this also deletes the files that the log keeps for reuse.
+
         Args:
             upto: The last index to delete.
             strict: Refuse instead of deleting less than requested.
@@ -105,14 +113,27 @@ class Trigger:
             expect: The state that the node must be in; otherwise nothing is done.
 
         Returns:
-            The outcome, with the last purged index in `effective["upto"]`.
+            The outcome, with the last purged index in `effective["upto"]`. If the purge was observed,
+            a `SegmentLog` also reports `effective["freed_bytes"]`.
 
         Raises:
             Refused: There is no snapshot, or `strict` is set and the snapshot ends before `upto`.
+            StorageFailed: The entries were purged, but a spare file could not be deleted.
         """
-        return await self._trigger(
+        log, until = self._log(), time.monotonic() + wait_s
+        before = log.removed_bytes if isinstance(log, SegmentLog) else 0
+        outcome = await self._trigger(
             lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s
         )
+        if isinstance(log, SegmentLog):
+            left_s = min(until - time.monotonic(), WAIT_S)
+            freed = await asyncio.to_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
+            freed += log.removed_bytes - before
+            if outcome.observed:
+                return replace(
+                    outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed}
+                )
+        return outcome
 
     async def transfer_leader(
         self, to: int | None = None, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED

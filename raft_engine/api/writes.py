@@ -274,11 +274,7 @@ class Writes(Requests):
         finally:
             not_begun = [self._loop.withdraw(ticket) for ticket in tickets]
         return [
-            outcome
-            if outcome is not None
-            else not_taken(timeout_s)
-            if is_waiting
-            else timed_out(timeout_s, self.why_not_committed())
+            outcome or (not_taken(timeout_s) if is_waiting else timed_out(timeout_s, self.why_not_committed()))
             for outcome, is_waiting in zip(outcomes, not_begun, strict=True)
         ]
 

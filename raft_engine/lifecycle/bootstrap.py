@@ -9,7 +9,7 @@ was wiped has another incarnation, and is not mistaken for the directory that pr
 ends if a node already belongs to a started cluster. Repeating an interrupted attempt with the same
 members completes the attempt. If a member prepared but missed the start, the leader replicates to
 it as to any follower.
-Source: docs/decisions/0009-incarnations-and-bootstrap.md.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddre
 
 CLUSTER_ID_BYTES = 16
 ELSEWHERE_HINT = Hint(
-    "correct data_dir, the link or the mount, and restart the node",
-    "if that data belongs to another cluster, give the new cluster a different name in node.toml",
+    "correct the directory's path, the link or the mount, and restart the node",
+    'if that data belongs to another cluster, give the new cluster a different name with cluster="NAME"',
     "for a new and empty cluster, move the old directory away",
 )
 ABORT_HINT = Hint(run("discard that preparation first", "raftctl init --abort"))

@@ -17,23 +17,26 @@ So the node detects that its directory is a copy (`storage/identity`), and its p
     a peer knows a later run  the node is fenced permanently, and only a new incarnation can rejoin
     the cluster was replaced  the node is fenced in the same way
 
-Source: docs/decisions, 17.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.deployment import here
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
+from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.identity import Copied
+from raft_engine.storage.recovery_hints import run_here
 from raft_engine.transport.rollback_detection import Boots
-from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, Recollection
+from raft_engine.types.bootstrap import BootstrapQuery, Recollection
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, PeerId
@@ -50,8 +53,6 @@ least every second.
 DISPLACED_HINT: Final = (
     "run one process for each node: stop this one, or correct the address of node {node} in the membership"
 )
-
-Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
 
 
 class CopiedDirectory:
@@ -94,16 +95,17 @@ class CopiedDirectory:
             hint = Hint(
                 "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md)",
                 "to bring this machine into that cluster, stop the node",
-                run("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
+                run_here("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
             )
             return [Alarm("superseded", identity.fenced, hint, node_id)]
         refusals = [why for _, why in sorted(self._boots.refused_by.items())] or [identity.fenced]
         if refusals[0]:
             hint = Hint(
                 "stop this node and restore the directory that it last ran on",
-                run("if the leader still reports this node as fenced", "raftctl transfer-leader"),
-                "if that directory is lost, bring up a quorum of the other voters, move this data directory away, start it with an empty one",
-                run("then", "raftctl rejoin-node", node_id, "--blank"),
+                run("if the leader still reports this node as fenced", "raftctl trigger transfer-leader"),
+                "if that directory is lost, bring up a quorum of the other voters, "
+                "move this data directory away (add .lost to its name), start it with an empty one",
+                run("then", "raftctl rejoin-node", node_id),
                 run("without such a quorum", "raftctl recover plan"),
             )
             return [Alarm("older_copy", refusals[0], hint, node_id)]
@@ -111,10 +113,12 @@ class CopiedDirectory:
         alarms = [Alarm("displaced", why, DISPLACED_HINT.format(node=node_id), node_id) for why in displaced]
         if identity.copied is not Copied.NO and self._waits_for and not alarms:
             detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
+            place = ["--config", "node.toml"] if here().is_service else [str(self._data_dir.path)]
             hint = Hint(
-                "start the named nodes",
-                "if this is the newest copy, and a voter that it waits for is lost permanently (or no voter is named): stop this node",
-                run("then", "raft-engine accept-copy", self._data_dir.path),
+                "start the named nodes, if they are stopped",
+                "if this is the newest copy, and a voter that it waits for is lost permanently or runs on a copy too "
+                "(or no voter is named): stop this node",
+                run_here("then", "raft-engine accept-copy", *place),
             )
             alarms.append(Alarm("copied_directory", detail, hint, node_id))
         return alarms

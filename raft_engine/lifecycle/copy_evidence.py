@@ -7,7 +7,7 @@ An operator decides the rest: `raft-engine accept-copy`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,19 +15,18 @@ import msgspec
 
 from raft_engine.core.copy_confirmation import judge, voters_to_ask
 from raft_engine.errors import RaftError
+from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.address_file import read_moved
 from raft_engine.storage.directory.misplaced_data import directories_beside
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.log.outline import memberships_in
 from raft_engine.storage.log_reading import entries_in, last_readable, newest_snapshot
-from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, Recollection
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, Recollection
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
-
-Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
 
 
 class OtherDirectory(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from raft_engine.errors import InitializeError
@@ -32,44 +33,37 @@ LATER_S = 2.0
 """The pause between two checks of whether a cluster that started without this node has added the node."""
 
 
+@dataclass(eq=False, repr=False)
 class FirstMembers:
     """Forms the cluster from its initial members. Call `begin` once.
 
     `settled` is set when the cluster is formed, or is found to have started without this node.
     `alarm` says why the node waits.
 
-    Args:
+    Attributes:
         answer: What this node answers to requests of other nodes.
         init: Forms the cluster, or raises InitializeError.
         restarted: Returns when the engine runs with the first configuration.
         run: Starts a task, and keeps it.
     """
 
-    def __init__(
-        self,
-        data_dir: DataDir,
-        address: Callable[[], NodeAddress],
-        ask: Ask,
-        answer: Callable[[BootstrapRequest], BootstrapReply],
-        init: Callable[[Mapping[NodeId, NodeAddress]], Awaitable[None]],
-        restarted: Callable[[], Awaitable[None]],
-        run: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-    ) -> None:
+    data_dir: DataDir
+    address: Callable[[], NodeAddress]
+    ask: Ask
+    answer: Callable[[BootstrapRequest], BootstrapReply]
+    init: Callable[[Mapping[NodeId, NodeAddress]], Awaitable[None]]
+    restarted: Callable[[], Awaitable[None]]
+    run: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+    def __post_init__(self) -> None:
         self.alarm: Alarm | None = None
         self.settled = asyncio.Event()
         self.start_requested = asyncio.Event()
-        self._data_dir = data_dir
-        self._address = address
-        self._ask = ask
-        self._answer = answer
-        self._init = init
-        self._restarted = restarted
-        self._run = run
         self._forming: asyncio.Task[None] | None = None
 
     @property
     def _identity(self) -> Identity:
-        return self._data_dir.identity
+        return self.data_dir.identity
 
     def begin(self, members: Mapping[NodeId, NodeAddress]) -> None:
         """Participate in forming a cluster with exactly these members, unless this node already
@@ -78,7 +72,7 @@ class FirstMembers:
         if bootstrap_state(self._identity) is BootstrapState.STARTED or bootstrap.waits_to_join(self._identity):
             self.settled.set()
         else:
-            self._forming = self._run(self._until_started(dict(members)))
+            self._forming = self.run(self._until_started(dict(members)))
 
     def cancel(self) -> None:
         if self._forming is not None:
@@ -95,14 +89,14 @@ class FirstMembers:
                 async with asyncio.timeout(LATER_S if self.alarm is not None else RETRY_S):
                     await self.start_requested.wait()
         self.alarm = None
-        await self._restarted()
+        await self.restarted()
         self.settled.set()
 
     async def _try(self, members: dict[NodeId, NodeAddress]) -> InitializeError | None:
         """Form the cluster, or check the progress of the initiator. Return the obstacle, if any."""
         if self._identity.node_id == min(members):
             try:
-                await self._init(members)
+                await self.init(members)
             except InitializeError as error:
                 if error.hint == bootstrap.ELSEWHERE_HINT:
                     self._wait_with(Alarm("data_elsewhere", error.detail, error.hint, self._identity.node_id))
@@ -122,17 +116,17 @@ class FirstMembers:
         """
         request = BootstrapQuery(self._identity.cluster)
         replies = await asyncio.gather(
-            *(self._ask(address.raft, request) for address in members.values()), return_exceptions=True
+            *(self.ask(address.raft, request) for address in members.values()), return_exceptions=True
         )
         known = {
             node_id: reply for node_id, reply in zip(members, replies, strict=True) if isinstance(reply, BootstrapReply)
         }
-        started = bootstrap.started_without(self._answer(request), known)
+        started = bootstrap.started_without(self.answer(request), known)
         first = [membership for node_id in started if (membership := known[node_id].membership) is not None]
         return started, bool(first) and not any(membership.names(self._identity.node_id) for membership in first)
 
-    def data_elsewhere(self) -> str:
-        return data_elsewhere(self._data_dir.path, self._identity.cluster, self._identity.node_id)
+    def data_elsewhere(self, *, is_member: bool = False) -> str:
+        return data_elsewhere(self.data_dir.path, self._identity.cluster, self._identity.node_id, is_member=is_member)
 
     def _wait_to_be_admitted(self, why: str, *, is_new: bool = False) -> None:
         """Raise an alarm and wait to be added: the cluster has started without this incarnation of
@@ -146,9 +140,9 @@ class FirstMembers:
             f"this node is blank and was not admitted: {why}; it does not vote until it is admitted "
             f"(if another process is node {me}, correct the node_id of this one instead)"
         )
-        hint = Hint(run("if it was a member" * is_new, "raftctl rejoin-node", me, "--blank"))
+        hint = Hint(run("if it was a member" * is_new, "raftctl rejoin-node", me))
         if is_new:
-            address = self._address()
+            address = self.address()
             hint = Hint(run("", "raftctl member add", f"{me}={address.raft},{address.management}"), hint)
         self._wait_with(Alarm("not_admitted", detail, hint, me))
 

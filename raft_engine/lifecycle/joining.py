@@ -79,15 +79,12 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
             and known.copied != "fenced"
             and any(address.raft == own for address in known.membership.membership.nodes.values())
         ):
-            blank = [] if identity is not None and identity.has_promised else ["--blank"]
             raise WouldLose(
                 f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
                 "there would be two clusters; nothing was changed",
                 path=str(site.directory),
                 hint=Hint(
-                    run(
-                        "to rebuild this node from that cluster, start it, then", "raftctl rejoin-node", site.node_id, *blank
-                    ),
+                    run("to rebuild this node from that cluster, start it, then", "raftctl rejoin-node", site.node_id),
                     "to go back to the backup, stop all nodes first",
                 ),
             )

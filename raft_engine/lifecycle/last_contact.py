@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
+from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.last_contact import Contact, save_contact
 from raft_engine.storage.files import Files
-from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest
+from raft_engine.types.bootstrap import BootstrapQuery
 from raft_engine.types.ids import PeerId
 from raft_engine.types.metrics import RaftMetrics, ServerState
 
@@ -27,8 +27,6 @@ FIRST_S: Final = 1.0
 node that is lost soon after its start also has a record.
 """
 logger = logging.getLogger("raft_engine.node")
-
-Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
 
 
 async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:

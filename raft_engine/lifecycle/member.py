@@ -2,9 +2,10 @@
 engine.
 
 The engine is restarted when the cluster is formed (the log then has its first entry), after a wipe,
-and at an operator's request. The directory stays locked meanwhile. The engine of a blank member is
-passive: it answers bootstrap requests, and follows a leader that adds the member.
-Source: docs/decisions/0009-incarnations-and-bootstrap.md; docs/rejoin.md.
+at an operator's request, and after a failure of the disk that may pass. The directory stays locked
+meanwhile. The engine of a blank member is passive: it answers bootstrap requests, and follows a
+leader that adds the member.
+Source: docs/internals/design.md; docs/rejoin.md.
 """
 
 from __future__ import annotations
@@ -21,23 +22,27 @@ import msgspec
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
 from raft_engine.config import Config
-from raft_engine.errors import Damaged, RaftError
+from raft_engine.core.quorum import has_quorum
+from raft_engine.errors import Damaged, RaftError, WouldLose
 from raft_engine.lifecycle import bootstrap
 from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
+from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.moved_members import write_down
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
+from raft_engine.lifecycle.retries import Pauses, may_pass
 from raft_engine.lifecycle.stopped_status import StoppedStatus
+from raft_engine.runtime.fatal_error import failure_alarm
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
-from raft_engine.storage.identity import DirectoryGoneError, Identity, bootstrap_state, new_incarnation
+from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
-from raft_engine.storage.recovery_hints import for_stopped_engine, with_hint
+from raft_engine.storage.recovery_hints import for_stopped_engine, name_node, with_hint
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.credentials import NodeTls
@@ -62,6 +67,8 @@ after its directory is gone.
 """
 INTRODUCTION_S = 1.0
 """How long a start waits for a member that neither accepts nor refuses the connection."""
+HAND_OVER_PAUSE_MIN_S, HAND_OVER_PAUSE_MAX_S = 0.002, 0.25
+"""The pause between two checks of a handover doubles, so that a refusing voter is not asked too often."""
 REPLY_FLUSH_S = 0.05
 """Time for the answer to "start" to leave over the transport, which is closed for the restart."""
 
@@ -105,13 +112,14 @@ class Member:
         self.raft: Raft | None = None
         self.last_metrics: RaftMetrics | None = None
         """The last metrics of a stopped engine."""
-        self.failure: str | None = None
-        """Why the engine failed."""
-        self.is_directory_gone = False
-        """Whether the engine failed because the data directory was moved or removed."""
+        self._error: Exception | None = None
+        self._retry: asyncio.Task[None] | None = None
+        """The next start of a failed engine. An operator's stop or wipe calls it off."""
+        self.pauses = Pauses()
         self.engine_starts = 0
         """The number of engine starts in this process."""
         self.data_dir = data_dir
+        self.kind = KindGuard(data_dir)
         self._config = config
         self._listen_raft = listen_raft
         self._address = address
@@ -125,6 +133,7 @@ class Member:
         self._moved: dict[NodeId, str] = {}
         """Raft addresses that override the configuration; shared with the transport."""
         self._lock = asyncio.Lock()
+        self._connected_peers: Callable[[], set[PeerId]] = set
         self._stopped = StoppedStatus(
             lambda: TcpTransport(
                 self.identity.cluster,
@@ -151,6 +160,7 @@ class Member:
         self._replaced = ReplacedClusters(data_dir, self._run, self._supersede)
         self._cannot_start: tuple[Alarm, ...] = ()
         """The alarm about the damage that made the last start fail, until the files are replaced."""
+        self._data_elsewhere = ""
         self._is_closing = False
         self._is_boot_named = False
         self._cluster_ids: dict[NodeId, str] = {}
@@ -169,12 +179,34 @@ class Member:
         return bootstrap_state(self.identity)
 
     @property
+    def error(self) -> Exception | None:
+        """Why the engine failed, or could not start again."""
+        raft = self.raft
+        return self._error if raft is None else raft._loop.fatal  # noqa: SLF001 (not for applications)
+
+    def final_failure(self) -> str | None:
+        """Return why the engine failed, unless the cause may pass."""
+        error = self.error
+        return None if error is None or may_pass(error) else str(error)
+
+    @property
     def alarms(self) -> tuple[Alarm, ...]:
         waits = self._first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED
         alarms = (self._first.alarm,) if waits and self._first.alarm is not None else ()
         if bootstrap.waits_to_join(self.identity):
             alarms = (self._not_added(),)
         return (*alarms, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
+
+    @property
+    def directory_alarms(self) -> tuple[Alarm, ...]:
+        """The alarm of an empty node whose data seems to be elsewhere, unless `alarms` has it already.
+
+        It keeps raftctl from admitting the node, but does not by itself exclude the node or fail `open_raft`.
+        """
+        is_raised = any(alarm.code == "data_elsewhere" for alarm in self.alarms)
+        if not self._data_elsewhere or is_raised or self.bootstrap_state is not BootstrapState.BLANK:
+            return ()
+        return (Alarm("data_elsewhere", self._data_elsewhere, bootstrap.ELSEWHERE_HINT, self.me.node_id),)
 
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
@@ -198,6 +230,21 @@ class Member:
         async with self._lock:
             await self._start()
 
+    async def start_or_stay(self) -> None:
+        """Start the first engine, or go on without one if a rebuild or a later attempt may help.
+
+        Raises:
+            RaftError: The node has lost its vote, or the start has failed for another reason.
+        """
+        try:
+            await self.start_raft()
+        except RaftError as error:
+            reported = self._report_damage(error)
+            if not (self._cannot_start or may_pass(error)):
+                raise
+            await self.stay_stopped()
+            self._note_failed_start(reported)
+
     async def stay_stopped(self) -> None:
         """Read the metrics of a member from its hard state, instead of starting its engine.
 
@@ -213,9 +260,30 @@ class Member:
         )
         await self._stopped.open()
 
+    async def hand_over(self) -> None:
+        """If this node leads, try for one election timeout to make another voter the leader.
+
+        The attempt ends as soon as too few voters are left for an election, as when all nodes stop together.
+        """
+        raft, pause_s = self.raft, HAND_OVER_PAUSE_MIN_S
+        if raft is None or not raft.is_leader:
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(raft.config.election_timeout_max_ms / 1000):
+                while raft.current_leader in {None, self.me.node_id}:
+                    membership = raft.metrics().membership.membership
+                    others = self._connected_peers() & membership.voters()
+                    if not (others and has_quorum(membership.configs, others | {self.me})):
+                        return
+                    with contextlib.suppress(RaftError):  # a transfer is under way, or no voter is ready yet
+                        await raft.trigger.transfer_leader(wait_s=0)
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, HAND_OVER_PAUSE_MAX_S)
+
     async def stop_raft(self) -> None:
         """Stop the engine, if it runs, and answer every waiting caller."""
         async with self._lock:
+            self._end_retries()
             if self.raft is not None:
                 await self._stop("the engine was stopped")
                 await self._stopped.open()
@@ -229,8 +297,7 @@ class Member:
             StorageFailed: The disk failed.
         """
         async with self._lock:
-            assert self.raft is None, "only a stopped engine can be wiped"
-            await asyncio.to_thread(self.data_dir.check_in_place)
+            await self._keep_stopped()
             await asyncio.to_thread(self.data_dir.check_barrier, recover_until)
             retired_to = await asyncio.to_thread(self.data_dir.wipe, recover_until, reason)
             self._cannot_start = ()
@@ -251,13 +318,19 @@ class Member:
     async def restore(self, retired: str) -> str:
         """Undo a wipe. Return the name of the directory with the data written since."""
         async with self._lock:
-            assert self.raft is None, "only a stopped engine's data can be restored"
-            await asyncio.to_thread(self.data_dir.check_in_place)
+            await self._keep_stopped()
             aside = await asyncio.to_thread(self.data_dir.restore_retired, retired)
             self._cannot_start = ()
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
         return aside
+
+    async def _keep_stopped(self) -> None:
+        """Make sure that the data can be moved. A retry may have started the engine since the caller has looked."""
+        if self.raft is not None:
+            raise WouldLose("the engine has started again", path=str(self.data_dir.path), hint="stop the engine first")
+        self._end_retries()
+        await asyncio.to_thread(self.data_dir.check_in_place)
 
     async def retire(self) -> str:
         """Set all data aside, and start as an empty node with a new incarnation that only this
@@ -303,6 +376,7 @@ class Member:
         self._first.cancel()
         await self._restarted()
         async with self._lock:
+            self._end_retries()
             await self._stop("the node was shut down")
             await self._stopped.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -312,7 +386,7 @@ class Member:
         """Release the directory. After a run without errors it is marked as cleanly closed, and may
         be moved. The engine must have ended.
         """
-        if self.failure is None and (self.raft is None or self.raft.fatal is None):
+        if self.error is None:
             try:
                 self.data_dir.end_in_order()
             except RaftError as error:
@@ -329,26 +403,27 @@ class Member:
         except RaftError as error:
             if was_open:
                 await self._stopped.open()
-            if self.last_metrics is not None and isinstance(error, Damaged):  # the process outlives this failure
-                self._report_damaged_start(error)
+            if not may_pass(error):
+                self._end_retries()
+            if self.last_metrics is not None and (reported := self._report_damage(error)) is not error:
+                raise reported from error  # the process outlives this failure
             raise
 
-    def _report_damaged_start(self, error: Damaged) -> None:
-        """Raise the alarm `cannot_start`, if only a rebuild repairs this damage.
-
-        Raises:
-            Damaged: The same error, with the hint of the alarm.
-        """
+    def _report_damage(self, error: RaftError) -> RaftError:
+        """Raise the alarm `cannot_start` if only a rebuild helps, and return the error with the hint of that alarm."""
         node_id = self.me.node_id
-        if (hint := for_stopped_engine(error.hint, node_id, self.data_dir.path)) is not None:
-            detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
-            self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
-            raise with_hint(error, hint) from error
+        if not isinstance(error, Damaged) or (hint := for_stopped_engine(error.hint, node_id, self.data_dir.path)) is None:
+            return error
+        detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
+        self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
+        return with_hint(error, hint)
 
     async def _start_engine(self) -> None:
         if not self._is_boot_named:
             await asyncio.to_thread(self.data_dir.name_boot, secrets.token_hex(8))
             self._is_boot_named = True
+        is_empty = self.bootstrap_state is BootstrapState.BLANK and not bootstrap.waits_to_join(self.identity)
+        self._data_elsewhere = await asyncio.to_thread(self._first.data_elsewhere, is_member=True) if is_empty else ""
         await asyncio.to_thread(self._open_stores)
         moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
@@ -360,6 +435,7 @@ class Member:
             bootstrap=self._answer,
             on_hello=self._on_hello,
             boots=self._boots,
+            kind=self.kind,
             succession=self._replaced.succession,
             forwarded=self._forwarded,
             status=self._status,
@@ -385,9 +461,10 @@ class Member:
             await asyncio.to_thread(self._close_stores)
             raise
         raft.owns(self._close_stores)
-        self.raft = raft
+        self.raft, self._connected_peers = raft, transport.connected_peers
         self.engine_starts += 1
-        self.failure, self.is_directory_gone = None, False
+        self._error = None
+        self._end_retries()
         self._started(raft)
         self._run(self._watch(raft))
         self._run(self._watch_directory(raft))
@@ -437,7 +514,7 @@ class Member:
             return
         await raft.shutdown(reason)
         self.last_metrics = raft.metrics()
-        self.failure = raft.fatal
+        self._error = self.error
         self.raft = None
 
     async def _watch(self, raft: Raft) -> None:
@@ -448,9 +525,10 @@ class Member:
                 await self._stop(raft.fatal)
                 if not self._is_closing:
                     await self._stopped.open()
+                    self._plan_retry()
         if raft.is_rolled_back and raft.fatal is not None:
             await self._copy.fence(raft, raft.fatal)
-        if self.failure is not None and self.raft is None:
+        if raft.fatal is not None and self.raft is None:
             self._on_failure()
 
     async def _watch_directory(self, raft: Raft) -> None:
@@ -460,10 +538,55 @@ class Member:
             while not (await asyncio.wait([over], timeout=DIRECTORY_LOOK_S))[0]:
                 await asyncio.to_thread(self.data_dir.check_in_place)
         except RaftError as error:
-            self.is_directory_gone = isinstance(error, DirectoryGoneError)
             raft.fail(error)
         finally:
             over.cancel()
+
+    # -- starts that no caller waits for -----------------------------------------------------------
+
+    def restart(self, halted: Raft) -> None:
+        """Begin to restart a halted engine, unless it ends first."""
+        self._run(self._start_again(halted, "its data can be read again"))
+
+    def _plan_retry(self) -> None:
+        if may_pass(self._error):
+            self._retry = self._run(self._retry_after(self.pauses.next_s()))
+
+    async def _retry_after(self, pause_s: float) -> None:
+        logger.warning("the engine will try to start again in %g s", pause_s)
+        await asyncio.sleep(pause_s)
+        await self._start_again(None, "its disk may work again")
+
+    def _end_retries(self) -> None:
+        """Call off the planned start. The caller holds the lock, so no start is interrupted."""
+        if self._retry is not None and self._retry is not asyncio.current_task():
+            self._retry.cancel()
+
+    async def _start_again(self, old: Raft | None, why: str) -> None:
+        """Replace the engine `old`, unless it was stopped meanwhile. The switches are kept, so that a drain goes on."""
+        async with self._lock:
+            if self.raft is not old or self.final_failure():
+                return
+            await self._stop(f"the engine is restarting because {why}")
+            try:
+                await self._start()
+            except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
+                await self._stopped.open()
+                self._note_failed_start(error)
+            if self.raft is not None and self.last_metrics is not None and self.engine_starts > 1:
+                self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
+
+    def _note_failed_start(self, error: Exception) -> None:
+        """Report why a start has failed, and plan the next one if the cause may pass."""
+        assert self.last_metrics is not None, "the process outlives only an engine, or `stay_stopped`"
+        name_node(error, self.me.node_id)
+        logger.critical("the engine cannot start: %s", error)
+        self._error = None if self._cannot_start else error
+        alarms = () if self._error is None else (failure_alarm(self._error),)
+        self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
+        self._plan_retry()
+        if self.final_failure():
+            self._on_failure()
 
     # -- fencing -----------------------------------------------------------------------------------
 
@@ -490,7 +613,7 @@ class Member:
 
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
         if not isinstance(request, BootstrapQuery) or request.asker is None:
-            return self._responder.answer(request)
+            return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
         is_settled = request.claims is None or await self._starts.let_take_part(request.asker, request.claims)
         reply = self._responder.answer(request)
         if not is_settled or self.raft is None:
@@ -559,7 +682,8 @@ class Member:
     async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
         if address == self._address.raft:
             return self._responder.answer(request)
-        return await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
+        reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
+        return msgspec.structs.replace(reply, error=reply.error or self.kind.why_refused(reply.machine_kind))
 
     async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
         """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
@@ -582,15 +706,10 @@ class Member:
 
     async def _restart_engine(self) -> None:
         await asyncio.sleep(REPLY_FLUSH_S)
-        async with self._lock:
-            if self.raft is None:
-                return
-            await self._stop("the engine is restarting because the cluster has just been formed")
-            try:
-                await self._start()
-            except (RaftError, OSError) as error:
-                self.failure, self.is_directory_gone = str(error), isinstance(error, DirectoryGoneError)
-                logger.critical("the engine could not start after the cluster was formed: %s", error)
+        async with self._lock:  # a start that is under way may have opened its log before the cluster was formed
+            blank = self.raft
+        if blank is not None:
+            await self._start_again(blank, "the cluster has just been formed")
 
     async def _restarted(self) -> None:
         """Return when the engine runs with the first configuration."""

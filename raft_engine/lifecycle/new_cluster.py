@@ -9,16 +9,19 @@ Described in docs/disaster.md.
 from __future__ import annotations
 
 import secrets
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
+from raft_engine.common.deployment import command_line
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
+from raft_engine.lifecycle.kind_guard import check_kind, write_mark
 from raft_engine.lifecycle.replay import replay
 from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster
@@ -168,6 +171,7 @@ def begin_with_backup(
     retired = begin_cluster(
         site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
     )
+    write_mark(site.directory, kind.machine.mark)
     if retired and is_blank:
         remove_tree(site.directory / retired, _FILES)
         retired = ""
@@ -188,13 +192,13 @@ def _last_entry(path: Path) -> LogId:
 
 
 def load_plan(path: Path) -> RecoveryPlan:
-    """Return the plan in a file.
+    """Return the plan in a file. `-` is standard input, as the user of a service cannot read the files of an operator.
 
     Raises:
         ConfigError: A setting, or a file that it names, cannot be used.
     """
     try:
-        with path.open("rb") as file:
+        with nullcontext(sys.stdin.buffer) if str(path) == "-" else path.open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
@@ -222,7 +226,8 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
         WouldLose: The plan treats the node as lost, but its data exists.
     """
     path = str(site.directory)
-    again = "plan again, with a new report of this node: raft-engine inspect DIR -o json, then raftctl recover plan"
+    report = command_line("raft-engine inspect", path, "-o", "json")
+    again = f"plan again, with a new report of this node: {report}, then raftctl recover plan"
     if plan.cluster != site.cluster:
         raise ExpectationFailed(
             f"the plan is for cluster {plan.cluster!r}, but this node belongs to {site.cluster!r}", path=path
@@ -267,6 +272,9 @@ def follow_plan(
     Args:
         on_left_out: Gets the damaged keys that the plan leaves out. Without this function, no keys
             are left out.
+
+    Raises:
+        WrongDirectory: The log belongs to another kind of state machine. Nothing was changed.
     """
     boots = tuple(
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
@@ -285,11 +293,14 @@ def follow_plan(
     if site.node_id != plan.chosen:
         return join_cluster(site.directory, new, _FILES)
     finish_interrupted(site.directory, _FILES)
+    check_kind(site.directory, kind.machine)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
     source = replay(site.directory, last, kind, _FILES, on_left_out if plan.skips_damaged else None)
-    return begin_cluster(
+    retired = begin_cluster(
         site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES, kind.build
     )
+    write_mark(site.directory, kind.machine.mark)
+    return retired
 
 
 def _last_of(survivor: Survivor) -> LogId:

@@ -17,6 +17,7 @@ from raft_engine.errors import StorageError
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
+from raft_engine.lifecycle.kind_guard import format_of_data
 from raft_engine.lifecycle.replay import replayed
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, LeftOut, encode_backup
 from raft_engine.storage.files import FILE_MODE, Files
@@ -26,6 +27,7 @@ from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.log_reading import readable_snapshots
 from raft_engine.storage.snapshot_format import encode_snapshot
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.machine_kind import APPLICATION
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
@@ -64,6 +66,10 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
     """
     files = Files()
     identity = _identity_of(directory, files)
+    hint = "only the application that embeds the engine can read this data"
+    no_keys = StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
+    if format_of_data(directory) == APPLICATION:  # not the mark: the keys of an application's own store can be saved
+        raise no_keys
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
         with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files, skip_damaged=skip_damaged) as state:
             store, last, committed = state.machine, state.last, min(state.committed, state.last)
@@ -71,8 +77,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             view = store.present_view()
             keys = view.key_count
             if not keys:
-                hint = "only the application that embeds the engine can read this data"
-                raise StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
+                raise no_keys
             membership = _membership(directory, identity, files)
             description = BackupDescription(
                 cluster=identity.cluster,

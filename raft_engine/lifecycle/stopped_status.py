@@ -26,6 +26,7 @@ class StoppedStatus:
 
     async def open(self) -> None:
         """Listen at the raft address, if that is possible."""
+        await self.close()
         transport = self._make()
         try:
             await transport.start(_NoEvents())

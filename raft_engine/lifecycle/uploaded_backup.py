@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raft_engine.common.deployment import command_line
 from raft_engine.common.start_position import cluster_id_of
 from raft_engine.errors import NotAllowed
 from raft_engine.lifecycle.member import Member
@@ -73,7 +74,8 @@ class UploadedBackup:
             if identity.cluster_id == cluster_id:
                 return Received(part.size_bytes, cluster_id)
             if self._member.bootstrap_state is not BootstrapState.BLANK or identity.cluster_id:
-                hint = "stop the node; raft-engine new-cluster --config node.toml --from FILE keeps its old data"
+                anew = command_line("raft-engine new-cluster --config node.toml --from FILE")
+                hint = f"stop the node; {anew} (or new_cluster()) keeps its old data"
                 raise NotAllowed(f"node {identity.node_id} belongs to a cluster", hint)
             await asyncio.to_thread(self._keep, part)
             if self._received < part.size_bytes:

@@ -3,6 +3,18 @@
 New files are checked in a thread before they replace the present certificates, so that a wrong file
 changes nothing. Certificate and key are two files and change one after the other, so an alarm
 follows only if the two files still do not match after a while.
+
+In these cases, the node keeps its present certificate and raises the alarm `certificates_not_loaded`:
+
+- The new files are invalid, or their file system does not respond within 10 seconds.
+- The present certificate is valid, but the new certificate has expired or is not valid yet. If the new
+  certificate becomes valid later, the node switches to it within 10 seconds.
+- The present certificate includes the host that the node advertises, but the new certificate does not.
+- The new certificate is listed in `tls.refuse`, while the present one is not.
+
+After SIGHUP, the node raises and logs the alarm at once. If the node noticed the new files by itself, it
+waits 30 seconds before it raises the alarm, because you may still be copying the files.
+`raft-engine check-config` checks the files without that delay.
 """
 
 from __future__ import annotations
@@ -14,6 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.certificates import utc
+from raft_engine.common.deployment import command_line
 from raft_engine.common.tls import TlsFileError
 from raft_engine.errors import ConfigError
 from raft_engine.server.certificate_alarms import alarms_of, why_worse
@@ -68,7 +81,7 @@ class CertificateWatch:
         self._tls = tls
         self._node_id = node_id
         self._management = management
-        self._files = FileWatch()
+        self.watch = FileWatch()
         self._lock = asyncio.Lock()
         """Serialises changes. Settings are checked in a thread, and the latest settings must win."""
         self._of_files: Alarm | None = None
@@ -83,7 +96,7 @@ class CertificateWatch:
             if present is None:
                 return
             is_due = self._failing_since is not None and time.monotonic() >= self._read_at + RETRY_S
-            if not is_due and not await self._files.has_changed(_files_of(present.settings)):
+            if not is_due and not await self.watch.has_changed(_files_of(present.settings)):
                 return
             try:
                 await self._load(present.settings, self._management)
@@ -129,7 +142,7 @@ class CertificateWatch:
             logger.warning("TLS is switched off")
             return
         present, self._read_at = self._tls.loaded, time.monotonic()
-        loaded = await self._files.read(_files_of(settings), lambda: self._read(settings, present, management))
+        loaded = await self.watch.read(_files_of(settings), lambda: self._read(settings, present, management))
         self._management = management
         if present is None or (loaded.settings, loaded.own) != (present.settings, present.own):
             self._tls.use(loaded)
@@ -151,7 +164,7 @@ class CertificateWatch:
     def _alarm(self, before: Alarm | None, error: ConfigError) -> Alarm:
         if before is None:
             logger.warning("the new certificates cannot be used, so the earlier certificates stay in use: %s", error)
-        hint = "correct the files; raft-engine check-config checks them"
+        hint = f"correct the files; {command_line('raft-engine check-config --config node.toml')} checks them"
         return Alarm("certificates_not_loaded", f"{error}; the earlier settings stay in use", hint, self._node_id)
 
     @property

@@ -1,26 +1,28 @@
 """The one place that knows what is wrong with a node's state machine, and tells the engine.
 
     finding                                          source                     fitness
-    data fail their checksum or cannot be read       the store's `KnownDamage`  DAMAGED
+    data fail their checksum                         the store's `KnownDamage`  DAMAGED
+    the disk fails to read data                      the store's `KnownDamage`  DAMAGED
     the next entry needs such data                   the apply worker           HALTED
     the state differs from that of the majority      the scrub                  UNTRUSTED
     the directory was copied from a running node     the start of the engine    UNTRUSTED
 
 `core/damage.py` has the consequences. The findings are also kept in a file beside the state machine's
-data, so a restart does not forget them, and whatever replaces that data removes the findings.
+data, so a restart does not forget them, and whatever replaces that data removes the findings. A failed
+read proves nothing about the data, so it is not kept, and has an alarm of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from contextlib import suppress
 from shlex import quote
 from typing import Final
 
 import msgspec
 
-from raft_engine.errors import Damaged
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.directory.data_dir import DataDir
@@ -36,6 +38,8 @@ NO_SOUND_NODE_HINT: Final = Hint(
     "no intact voter can take over: if an intact voter is stopped, start it",
     "otherwise wipe no node, and save the intact keys of each: docs/disaster.md#every-copy-is-damaged",
 )
+LASTING_S: Final = 60.0
+"""How long reads must keep failing before a rebuild is advised."""
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -46,42 +50,55 @@ class DamageWatch:
     Args:
         known: The store's record of the reads that failed.
         is_copy: Whether the data directory was copied from a running node.
+        may_blame: Whether a different digest proves damage. If not, no difference is recorded, and
+            one that 0.4.0 has stored is removed.
 
     Attributes:
         note: The current findings.
         is_halted: Whether the state machine applies no more entries.
+        in_doubt: Set while the node is halted, or knows only of failed reads. Both are examined again.
     """
 
-    def __init__(self, engine: EngineLoop, known: KnownDamage, data_dir: DataDir, *, is_copy: bool) -> None:
+    def __init__(self, engine: EngineLoop, known: KnownDamage, data_dir: DataDir, *, is_copy: bool, may_blame: bool) -> None:
         self._engine = engine
         self._known = known
+        self.may_blame = may_blame
         self._directory = data_dir.state_machine_path
         self._snapshots = data_dir.snapshots
         self._loop = asyncio.get_running_loop()
         self.is_halted = False
+        self.in_doubt = asyncio.Event()
+        self._doubted_since = self._loop.time()
+        self._storing = threading.Lock()
         self._stored = read_note(self._directory)
         self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
         if self.note.reason:
             known.record(self.note.reason)
         known.watch(self._update_soon)
         engine.apply_worker.damage_listener = self
-        self._update()
+        self._update(differs=self.note.differs if may_blame else "")
+        self.store()  # before the directory can lose its own mark of a copy
 
     @property
     def damage(self) -> Damage | None:
         """The worst finding, or None if the state machine is intact."""
-        note = self.note
+        note, known = self.note, self._known
         if note.differs:
             return Damage(Fitness.UNTRUSTED, note.differs)
-        why = f"its state machine is damaged: {note.reason}" if note.reason else UNVERIFIED
+        why = f"its state machine {'is damaged' if known.is_proven else 'cannot be read'}: {known.reason}"
         if note.is_copy:
-            return Damage(Fitness.UNTRUSTED, why)
+            return Damage(Fitness.UNTRUSTED, why if known.reason else UNVERIFIED)
         if self.is_halted:
             return Damage(Fitness.HALTED, f"{why}; it applies no more entries")
-        return Damage(Fitness.DAMAGED, why) if note.reason else None
+        return Damage(Fitness.DAMAGED, why) if known.reason else None
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether the state is known to be altered."""
+        return self._known.is_proven or bool(self.note.differs)
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """Return the alarm `state_damaged`, with the repair that works in this cluster."""
+        """Return the alarm `state_damaged` or `state_unreadable`, with the repair that works in this cluster."""
         damage = self.damage
         if damage is None or damage.why == UNVERIFIED:
             return ()
@@ -92,20 +109,23 @@ class DamageWatch:
             f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
         )
         is_last = seen.leader == node_id and seen.transfer_to is None
-        if not is_last and (membership.allows_rejoin or node_id not in membership.voter_ids()):
+        if not self.is_proven and not (self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S):
+            hint = "check the disk and the kernel log; the node serves again by itself when its disk can be read"
+        elif not is_last and (membership.allows_rejoin or node_id not in membership.voter_ids()):
             hint = rejoin
         elif (newest := self._snapshots.newest()) is None or not newest.is_point:
             hint = rebuild
         else:
             hint = NO_SOUND_NODE_HINT
         service = "is out of service" if seen.out_of_service else "serves only the keys that it can verify"
-        return (Alarm("state_damaged", f"node {node_id} {service}: {damage.why}", hint, node_id),)
+        code = "state_damaged" if self.is_proven else "state_unreadable"
+        return (Alarm(code, f"node {node_id} {service}: {damage.why}", hint, node_id),)
 
     # -- findings ----------------------------------------------------------------------------------
 
     def blame(self, differs: str) -> None:
-        """Record that the state differs from that of the other nodes."""
-        self._update(differs=differs, is_copy=False)
+        """Record that the state differs from that of the other nodes, if that proves damage."""
+        self._update(differs=differs if self.may_blame else "", is_copy=False)
 
     def acquit(self, findings: int, *, equals_majority: bool) -> None:
         """Clear the findings that a complete read of the state, and the comparison of its digest,
@@ -119,7 +139,7 @@ class DamageWatch:
             self._known.clear(findings)
         self._update(is_copy=False, differs="" if equals_majority else self.note.differs)
 
-    def may_halt(self, error: Damaged) -> bool:
+    def may_halt(self, error: BaseException) -> bool:
         """Record that no more entries can be applied. Return whether the engine should go on voting."""
         self._known.record_error(error)
         seen = self._engine.watch.current()
@@ -138,17 +158,31 @@ class DamageWatch:
             self._loop.call_soon_threadsafe(self._update)
 
     def _update(self, **changes: object) -> None:
-        """Tell the engine about the findings, and then store the note. Storing blocks the event
-        loop, but it is rare and must be complete before a restart.
-        """
+        """Tell the engine about the findings, and let a thread store the note."""
         if self._engine.is_over:
             return
-        self.note = msgspec.structs.replace(self.note, reason=self._known.reason, **changes)
+        known = self._known
+        self.note = msgspec.structs.replace(self.note, reason=known.reason if known.is_proven else "", **changes)
+        if not (self.is_halted or (known.reason and not known.is_proven)):
+            self.in_doubt.clear()
+        elif not self.in_doubt.is_set():
+            self.in_doubt.set()
+            self._doubted_since = self._loop.time()
         self._engine.set_damage(self.damage)
-        if self.note != self._stored:
+        if self._storing.locked() or self.note != self._stored:
+            self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
+
+    def store(self) -> None:
+        """Store the note if it has changed. Blocks; may be called in any thread."""
+        with self._storing:
             try:
-                write_note(self._directory, self.note)
+                if (note := self.note) != self._stored:
+                    write_note(self._directory, note)
+                    self._stored = note
             except OSError as error:
                 logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
-            else:
-                self._stored = self.note
+
+    def outlasts_restart(self) -> bool:
+        """Try once more to store the note, and return whether it is stored. Blocks."""
+        self.store()
+        return self.note == self._stored

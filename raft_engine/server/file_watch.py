@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.errors import ConfigError
-from raft_engine.runtime.io_threads import in_daemon_thread
+from raft_engine.runtime.io_threads import Workers, in_daemon_thread
 
 T = TypeVar("T")
 
@@ -33,6 +33,22 @@ class FileWatch:
         """The state of the files at the last `read`."""
         self._call: asyncio.Future[Any] | None = None
         self._one_at_a_time = asyncio.Lock()
+        self._worker: Workers | None = None
+
+    async def keep_checking(self, check: Callable[[], Awaitable[None]]) -> None:
+        """Call `check` every `CHECK_INTERVAL_S`, until cancelled.
+
+        All checks share one thread. If a new thread gets no memory for its first frame, CPython's
+        `Thread.start` never returns, so a short lack of memory would block the event loop for good.
+        """
+        self._worker = worker = Workers(1, "raft-files")
+        try:
+            while True:
+                await asyncio.sleep(CHECK_INTERVAL_S)
+                await check()
+        finally:
+            self._worker = None
+            worker.shutdown(wait=False)
 
     async def has_changed(self, paths: Sequence[Path]) -> bool:
         """Return whether the files must be read. That is the case if they have changed since the
@@ -61,19 +77,12 @@ class FileWatch:
     async def _run(self, paths: Sequence[Path], function: Callable[[], T]) -> T:
         async with self._one_at_a_time:
             if self._call is None or self._call.done():
-                self._call = call = in_daemon_thread(function, "raft-files")
+                self._call = call = self._worker.call(function) if self._worker else in_daemon_thread(function, "raft-files")
                 if (await asyncio.wait([call], timeout=STALLED_AFTER_S))[0]:
                     return call.result()
             self.forget()
             names = ", ".join(map(str, paths))
             raise ConfigError(f"{names} cannot be read: the file system has not responded for {STALLED_AFTER_S:g} s")
-
-
-async def keep_checking(check: Callable[[], Awaitable[None]]) -> None:
-    """Call `check` every `CHECK_INTERVAL_S`, until cancelled."""
-    while True:
-        await asyncio.sleep(CHECK_INTERVAL_S)
-        await check()
 
 
 def _stamps_of(paths: Sequence[Path]) -> dict[Path, Stamp]:

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.node import Host
-from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import CLASS_FILE, DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.state_note import read_note
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm
 
 
@@ -31,6 +33,15 @@ class KeyValueHost(Host):
         return KEY_VALUE_STATE
 
     def open_state_machine(self) -> StateMachine:
+        guard = self.node.member.kind
+        guard.admit(MachineKind.KEY_VALUE)  # before a database is created
+        with suppress(OSError):  # a class may have been served by mistake while the log was empty
+            (self.node.data_dir.state_machine_path / CLASS_FILE).unlink()
+        store = self._open_store()
+        store._on_bad_command = guard.on_bad_command  # noqa: SLF001 (not for applications, which may subclass the store)
+        return store
+
+    def _open_store(self) -> KeyValueStore:
         data_dir = self.node.data_dir
         if self.node.config.state_machine != "memory":
             store = self.node.store = open_node_store(data_dir)

@@ -27,10 +27,11 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
+from raft_engine.management.store_reads import CountsReader
 from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
+from raft_engine.runtime.io_threads import in_daemon_thread
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
-from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
@@ -39,6 +40,8 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.retired import Retired, list_retired, remove_retired
 from raft_engine.storage.files import Files
+from raft_engine.storage.identity import DirectoryGoneError
+from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.forwarding import Submit
@@ -62,6 +65,7 @@ class Host(ABC):
         node: The node, which sets this attribute before it calls any method.
         has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
         program: The name and version of the present state machine. Only equal programs are compared.
+        is_renewed: Whether each engine gets a state machine that holds no part of a failed batch.
         forwarded: Carries out the writes that other nodes forward. With None, such writes are
             refused.
     """
@@ -69,6 +73,7 @@ class Host(ABC):
     node: Node
     has_store: bool
     program: str
+    is_renewed = True
     forwarded: Submit | None = None
 
     @property
@@ -85,7 +90,10 @@ class Host(ABC):
 
     @abstractmethod
     def open_state_machine(self) -> StateMachine:
-        """Return the state machine for an engine that is about to start, and set the node's `store`."""
+        """Return the state machine for an engine that is about to start, and set the node's `store`.
+
+        The state machine's kind must pass `node.member.kind.admit` first.
+        """
 
     def engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
         """Begin the work that accompanies an engine."""
@@ -134,6 +142,7 @@ class Node:
         self.tls.has_endpoint = bool(config.listen_management)
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
+        self.counts = CountsReader(self.data_dir.free_bytes)
         self.has_failed = False
         self._scrub: Scrub | None = None
         self._host = host
@@ -153,7 +162,7 @@ class Node:
             make_state_machine=host.open_state_machine,
             release_state_machine=lambda: self.store.close(),  # noqa: PLW0108 (each engine has its own store)
             started=self._engine_started,
-            on_failure=self._end_as_failed if ends_on_failure else lambda: None,
+            on_failure=self._end_as_failed if ends_on_failure else lambda: _collect_cycles(owns_process=ending is not None),
             forwarded=host.forwarded,
             status=self._status,
             tls=self.tls,
@@ -170,6 +179,7 @@ class Node:
         settings_file: SettingsFile | None = None,
         starts_engine: bool = True,
         ends_on_failure: bool = False,
+        stays_on_damage: bool = False,
     ) -> Node:
         """Lock the data directory, start the engine, listen, and begin to form the cluster.
 
@@ -183,6 +193,7 @@ class Node:
             starts_engine: False starts only the endpoint, so that a node whose log cannot be opened
                 can be wiped.
             ends_on_failure: End the node when its engine has failed, instead of keeping the endpoint.
+            stays_on_damage: Start the endpoint even if damage or a failing disk keeps the engine from starting.
 
         Raises:
             ConfigError: The certificate files or the state machine cannot be used.
@@ -194,7 +205,8 @@ class Node:
         loaded_tls = await load_in_thread(config.tls, config.node_id)
         node = cls(config, host, ending, settings_file, loaded_tls, ends_on_failure=ends_on_failure)
         try:
-            await (node.member.start_raft() if starts_engine else node.member.stay_stopped())
+            start = node.member.start_or_stay if stays_on_damage else node.member.start_raft
+            await (start() if starts_engine else node.member.stay_stopped())
             await node._listen()
         except BaseException:
             await node.close()
@@ -219,7 +231,8 @@ class Node:
         await self.close()
 
     async def close(self) -> None:
-        """Stop the engine and the rest of the node. Every waiting call is answered."""
+        """Hand over leadership, and stop the engine and the rest of the node. Every waiting call is answered."""
+        await self.member.hand_over()  # while the host can still forward the writes that a transfer holds
         for watch in self._watches:
             watch.cancel()
         self._host.begin_closing()
@@ -242,12 +255,12 @@ class Node:
     def _watch_files(self) -> None:
         """Watch the files that the settings name. A node.toml may name further files later."""
         file, config = self._file, self.config
-        checks = [file.check] if file is not None else []
+        watched: list[SettingsFile | TokenFile | CertificateWatch] = [file] if file is not None else []
         if file is not None or config.tokens_file is not None:
-            checks.append(self._tokens.check)
+            watched.append(self._tokens)
         if file is not None or config.tls is not None:
-            checks.append(self._certificates.check)
-        self._watches = [asyncio.create_task(keep_checking(check), name="raft-files") for check in checks]
+            watched.append(self._certificates)
+        self._watches = [asyncio.create_task(one.watch.keep_checking(one.check), name="raft-files") for one in watched]
 
     def _log_start(self) -> None:
         config = self.config
@@ -267,7 +280,8 @@ class Node:
             for problem in (why_not_reached(config), why_misnamed(self.tls.loaded, config.advertise.management)):
                 if problem:
                     logger.warning("%s", problem)
-        for alarm in self._certificates.alarms:
+        own = tuple(self._certificates.alarms)
+        for alarm in self._host.alarms(own)[: len(own)]:  # with the host's hints, but without its own alarms
             _log_alarm(alarm)
 
     def _engine_started(self, raft: Raft) -> None:
@@ -284,6 +298,8 @@ class Node:
         self._scrub = Scrub(
             raft, self.store, self.data_dir, self.member.ask_status, self.config.scrub_interval_s, self._host.program
         )
+        if self._host.is_renewed:
+            self._scrub.examine(self.member)
         self._host.engine_started(raft)
 
     def _end_as_failed(self) -> None:
@@ -296,7 +312,9 @@ class Node:
         if digest_at is not None:
             return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
         # The module is loaded when it is needed, because an application may have no endpoint.
-        module = await asyncio.to_thread(importlib.import_module, "raft_engine.management.routes.cluster_status")
+        # The loop's own threads may all be waiting for the disk.
+        name = "raft_engine.management.routes.cluster_status"
+        module = await in_daemon_thread(lambda: importlib.import_module(name), "raft-import")
         status: bytes = await module.encoded_status(self)
         return status
 
@@ -408,12 +426,11 @@ class Node:
 
     @property
     def fatal(self) -> str | None:
-        raft = self.member.raft
-        return raft.fatal if raft is not None else self.member.failure
+        return None if (error := self.member.error) is None else str(error)
 
     @property
     def fatal_code(self) -> str:
-        return "directory_gone" if self.member.is_directory_gone else "engine_failed"
+        return "directory_gone" if isinstance(self.member.error, DirectoryGoneError) else "engine_failed"
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
@@ -422,6 +439,7 @@ class Node:
             *self._certificates.alarms,
             *self._tokens.alarms,
             *self.member.alarms,
+            *self.member.directory_alarms,
             *self.audit.alarms,
             *(self.scrub.alarms() if self.scrub is not None else ()),
             *(self._file.alarms if self._file is not None else ()),
@@ -431,8 +449,9 @@ class Node:
     # -- what the endpoint does --------------------------------------------------------------------
 
     async def stop_raft(self) -> None:
+        await self.member.hand_over()
         await self.member.stop_raft()
-        _collect_cycles()
+        _collect_cycles(owns_process=self._ending is not None)
 
     async def start_raft(self) -> None:
         if self._file is not None and self.member.raft is None:
@@ -450,6 +469,9 @@ class Node:
 
     async def retire(self) -> str:
         return await self.member.retire()
+
+    async def check_log(self) -> list[str]:
+        return await asyncio.to_thread(log_problems, self.data_dir.path)
 
     async def retired(self) -> list[Retired]:
         return await asyncio.to_thread(list_retired, self.data_dir.path, self.continues, Files())
@@ -478,20 +500,18 @@ class Node:
         else:  # send SIGTERM as a supervisor would; the application closes the node when it exits
             os.kill(os.getpid(), signal.SIGTERM)
 
-    def free_bytes(self) -> int:
-        return self.data_dir.free_bytes()
-
 
 def _log_alarm(alarm: Alarm) -> None:
     logger.warning("%s: %s (hint: %s)", alarm.code, alarm.detail, alarm.hint)
 
 
-def _collect_cycles() -> None:
+def _collect_cycles(*, owns_process: bool) -> None:
     """Free objects that refer to each other, such as a stopped engine with its caches. `serve`
-    makes automatic collections very rare.
+    makes automatic collections very rare. What an application has frozen is left as it is.
     """
-    was_frozen = gc.get_freeze_count() > 0
-    gc.unfreeze()
+    was_frozen = owns_process and gc.get_freeze_count() > 0
+    if was_frozen:
+        gc.unfreeze()
     gc.collect()
     if was_frozen:
         gc.freeze()

@@ -18,7 +18,12 @@ Each node that has read asks the voters, and judges only itself. A mark of `raft
 begins a round as well. The question is part of the request for a member's status, so an earlier
 release answers with its status, and counts as not comparable.
 
+A node leaves service only if its digest proves damage. The bytes of an application's own snapshot
+may differ for equal states, so there a difference only raises an alarm.
+
 Each round also checks that no log segment was removed or cut short.
+
+A node that is halted, or whose disk has failed a read, does not wait for a round: see `Scrub.examine`.
 
 Rounds take a fixed small share of the time, so a small state is compared often. The time and the
 duration of the last clean read are kept in a file, so a restart does not postpone the next round.
@@ -40,10 +45,12 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.lifecycle.member import OlderMemberError
+from raft_engine.lifecycle.member import Member, OlderMemberError
 from raft_engine.server.damage_watch import UNVERIFIED, DamageWatch
 from raft_engine.storage.directory.data_dir import SCRUB_FILE, DataDir
 from raft_engine.storage.files import FILE_MODE
@@ -57,6 +64,8 @@ from raft_engine.types.unreadable import UNREADABLE
 
 PAUSE_PER_READ: Final = 1000
 """The pause between two rounds, in multiples of the duration of a read."""
+PAUSE_PER_FAILED_READ: Final = 4
+"""The additional pause after an examination has failed, in multiples of its duration."""
 PAUSE_MIN_S: Final = 60.0
 """The shortest pause between two rounds. It also limits how long a node that has just started waits
 before an overdue round.
@@ -102,7 +111,9 @@ class Scrub:
         self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, program: str
     ) -> None:
         is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
-        self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy)  # noqa: SLF001 (not for applications)
+        may_blame = not hashes_own_snapshot(program)
+        self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
+        raft.owns(damage.store)
         self.program = program
         self.last: Comparison | None = None
         self._raft = raft
@@ -114,7 +125,8 @@ class Scrub:
         self._loop = asyncio.get_running_loop()
         self._digests: dict[int, Digest] = {}
         """The latest digests by index, oldest first."""
-        self._disagreement: Comparison | None = None
+        self._disagreement = ""
+        """The difference that the last round found, unless it took this node out of service."""
         self._failed_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
         age_s, self._read_s = _read_stamp(self._stamp)
@@ -133,13 +145,12 @@ class Scrub:
                 run("or rebuild this node", "raftctl rejoin-node", node_id),
             )
             alarms.append(Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id))
-        if not alarms and self._disagreement is not None:
-            detail = f"{self._disagreement.difference}, and no majority agrees, so it is not known which state is right"
+        if not alarms and self._disagreement:
             hint = Hint(
-                run("compare the nodes with", "raftctl verify digest"),
+                run("compare the nodes with", "raftctl verify digest") if self.damage.may_blame else SUPPLY_DIGEST,
                 "a state machine must not use clocks, random numbers or local files",
             )
-            alarms.append(Alarm("state_differs", detail, hint, node_id))
+            alarms.append(Alarm("state_differs", self._disagreement, hint, node_id))
         return tuple(alarms)
 
     async def answer(self, index: int) -> bytes:
@@ -166,6 +177,33 @@ class Scrub:
         digest = self._digests.get(index)
         return None if digest is None or digest.value.cancelled() else digest
 
+    # -- examining a finding again -----------------------------------------------------------------
+
+    def examine(self, member: Member) -> None:
+        """Read the state with growing pauses, whenever the node is halted or its disk has failed a read.
+
+        After a clean read, the failed read is forgotten, and a halted engine is restarted. The read
+        comes first because a halted node still votes, whereas a node that cannot start does not.
+        Proven damage outlasts the restart, until a round is clean.
+        """
+        task = asyncio.create_task(self._examine(member), name="raft-examine")
+        self._ending.add_done_callback(lambda _: task.cancel())
+
+    async def _examine(self, member: Member) -> None:
+        store, damage = self._store, self.damage
+        while await damage.in_doubt.wait():
+            await asyncio.sleep(member.pauses.next_s())
+            with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
+                digest = await asyncio.to_thread(store.check_stored if isinstance(store, DiskStore) else store.digest_view)
+                await _until_over(digest)
+                if digest.value.cancelled() or digest.value.exception():
+                    await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
+                elif damage.is_halted:
+                    if await asyncio.to_thread(damage.outlasts_restart):
+                        member.restart(self._raft)
+                elif not store.known_damage.is_proven:
+                    store.known_damage.clear(digest.findings)
+
     # -- beginning a round -------------------------------------------------------------------------
 
     def _pause_s(self) -> float:
@@ -174,7 +212,7 @@ class Scrub:
             pause_s = min(pause_s, (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10))
         if not self._interval_s and self.damage.damage is None:
             return math.inf
-        return min(pause_s, self._interval_s or pause_s) * random.uniform(*SHARE_OF_PAUSE)  # noqa: S311 (guards nothing)
+        return min(pause_s, self._interval_s or pause_s) * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
 
     def _continue_with(self, work: Coroutine[Any, Any, None]) -> None:
         """Replace whatever the scrub is doing or waiting for."""
@@ -299,17 +337,19 @@ class Scrub:
         is suspect, so it counts as wrong even without a majority against it.
         """
         self.last = found
-        is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or found.missing)
+        may_blame = self.damage.may_blame
+        is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))
         if (found.has_majority and not found.is_in_majority) or is_lone_copy:
             self.damage.blame(found.difference)
         elif found.is_in_majority or found.equal or not (found.differing or found.missing):
             self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
-        if found.differing and not found.has_majority:
-            if self._disagreement is None:
-                logger.error("%s, and no majority agrees", found.difference)
-            self._disagreement = found
+        if found.differing and not (found.has_majority if may_blame else found.is_in_majority):
+            why = ", and no majority agrees, so it is not known which state is right" if may_blame else f"; {ENCODING_CAUSE}"
+            if not self._disagreement:
+                logger.error("%s%s", found.difference, why)
+            self._disagreement = found.difference + why
         elif found.has_majority:
-            self._disagreement = None
+            self._disagreement = ""
 
     async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
         others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id and self._interval_s and index]

@@ -11,12 +11,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
 import msgspec
 import tomli
 
+from raft_engine.common.deployment import command_line
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import NodeConfig, TokensSettingError, load_node_config
 from raft_engine.server.file_watch import FileWatch
@@ -33,7 +33,7 @@ class SettingsFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._watch = FileWatch()
+        self.watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
         self._kept: NodeConfig | None = None
         """The settings in use, if the settings in the file need a restart of the process."""
@@ -44,7 +44,7 @@ class SettingsFile:
         """Check the file if it has changed. Also check an unchanged file that is invalid, because
         the cause may be in another file that it names.
         """
-        if any(alarm.code == _INVALID for alarm in self.alarms) or await self._watch.has_changed([self._path]):
+        if any(alarm.code == _INVALID for alarm in self.alarms) or await self.watch.has_changed([self._path]):
             async with self._reading:
                 await self._read(self._kept)
 
@@ -81,10 +81,10 @@ class SettingsFile:
     async def _load(self) -> NodeConfig | None:
         """Return the settings, or None if the file is invalid. An alarm then says why."""
         try:
-            return await self._watch.read([self._path], lambda: _load_without_secrets(self._path))
+            return await self.watch.read([self._path], lambda: _load_without_secrets(self._path))
         except ConfigError as error:
             detail = f"the next start would be refused: {error}; the engine keeps its earlier settings"
-            self._warn(Alarm(_INVALID, detail, f"raft-engine check-config --config {quote(str(self._path))}"))
+            self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
             return None
 
     def _usable(self, found: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:

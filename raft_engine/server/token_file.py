@@ -30,7 +30,7 @@ class TokenFile:
         self.alarms: tuple[Alarm, ...] = ()
         self._config = config
         self._use = use
-        self._watch = FileWatch()
+        self.watch = FileWatch()
         self._checked: NodeConfig | None = None
         """The settings with which the file was last checked. Settings that have replaced them
         since, for example after SIGHUP, may have older tokens than the file.
@@ -43,11 +43,11 @@ class TokenFile:
         if path is None:
             self.alarms = ()
             return
-        if config is self._checked and not await self._watch.has_changed([path]):
+        if config is self._checked and not await self.watch.has_changed([path]):
             return
         self._checked = config
         try:
-            tokens, exposed = await self._watch.read([path], lambda: read_tokens(path))
+            tokens, exposed = await self.watch.read([path], lambda: read_tokens(path))
         except ConfigError as error:
             self._warn(str(error), config)
             return

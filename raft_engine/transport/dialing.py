@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import msgspec
@@ -54,33 +55,25 @@ class _Dialed(NamedTuple):
     closed: asyncio.Future[None]
 
 
+@dataclass(eq=False, repr=False)
 class Link:
     """The outgoing connection to `peer`. `run` is its only task and ends when cancelled."""
 
-    def __init__(
-        self,
-        peer: PeerId,
-        address: str,
-        identity: Identity,
-        events: TransportEvents,
-        deliver: Callable[[bytes], None],
-        backoff: Backoff,
-        queue_bytes_max: int,
-        succession: Succession | None = None,
-    ) -> None:
-        self.peer = peer
-        self.address = address
-        self.writer = FrameWriter(identity.me, peer)
+    peer: PeerId
+    address: str
+    identity: Identity
+    events: TransportEvents
+    deliver: Callable[[bytes], None]
+    backoff: Backoff
+    queue_bytes_max: int
+    succession: Succession
+
+    def __post_init__(self) -> None:
+        self.writer = FrameWriter(self.identity.me, self.peer)
         self.connection: Connection | None = None
         """Set while messages can be sent."""
         self.start: Boot | None = None
         """The boot that the peer's process reported last, or None if it reports none."""
-        self._events = events
-        self._deliver = deliver
-        self._identity = identity
-        self._succession = succession or Succession()
-        self._backoff = backoff
-        self._queue_bytes_max = queue_bytes_max
         self._dialed: dict[Connection, _Dialed] = {}
         """The connections that are not closed yet. Besides the current connection, there may be its
         successor or its predecessor.
@@ -97,18 +90,18 @@ class Link:
 
     async def run(self) -> None:
         """Connect and reconnect until cancelled."""
-        delay_ms = self._backoff.min_ms
+        delay_ms = self.backoff.min_ms
         while True:
             self._established = self._is_other_peer = self._is_replaced = False
             reason = await self._connect()
             if not self._is_replaced:
-                self._events.peer_lost(self.peer, reason)
+                self.events.peer_lost(self.peer, reason)
             if self._established:
-                delay_ms = self._backoff.min_ms
+                delay_ms = self.backoff.min_ms
             elif self._is_other_peer:
-                delay_ms = self._backoff.max_ms
-            await asyncio.sleep(delay_ms * random.uniform(0.5, 1.0) / 1000)  # noqa: S311 (spreads load, keeps no secret)
-            delay_ms = min(delay_ms * 2, self._backoff.max_ms)
+                delay_ms = self.backoff.max_ms
+            await asyncio.sleep(delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
+            delay_ms = min(delay_ms * 2, self.backoff.max_ms)
 
     async def _connect(self) -> str:
         """Connect once; return the reason when the connection, or its last successor, has ended."""
@@ -132,21 +125,21 @@ class Link:
             TransportError: The peer cannot be reached.
         """
         loop = asyncio.get_running_loop()
-        dialed = _Dialed(self._identity.tls.loaded, loop.create_future(), loop.create_future())
+        dialed = _Dialed(self.identity.tls.loaded, loop.create_future(), loop.create_future())
 
         def make() -> Connection:
             connection = Connection(
                 lambda frame: self._on_reply(connection, frame),
                 lambda reason: self._on_lost(connection, reason),
                 frame_bytes_max=HELLO_BYTES_MAX,
-                queue_bytes_max=self._queue_bytes_max,
+                queue_bytes_max=self.queue_bytes_max,
             )
             self._dialed[connection] = dialed
             if self._has_ended:  # the link ended while `renew` was connecting
                 connection.abort("no longer needed")
             return connection
 
-        handshake = encode_handshake(self._identity.hello(self.peer))
+        handshake = encode_handshake(self.identity.hello(self.peer))
         try:
             connection = await self._open(make, in_plaintext_too=in_plaintext_too)
         except (TransportError, asyncio.CancelledError):
@@ -171,7 +164,7 @@ class Link:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await connect(
-                    make, self.address, self._identity.tls, self.peer.node_id, in_plaintext_too=in_plaintext_too
+                    make, self.address, self.identity.tls, self.peer.node_id, in_plaintext_too=in_plaintext_too
                 )
         except TimeoutError as error:
             raise TransportError(f"{self.address} did not answer within {CONNECT_TIMEOUT_S:g} s") from error
@@ -203,7 +196,7 @@ class Link:
     @property
     def is_outdated(self) -> bool:
         """Whether the connection was made with TLS settings other than the present settings."""
-        loaded = self._identity.tls.loaded
+        loaded = self.identity.tls.loaded
         if self.connection is None or (loaded is None and not self.uses_tls):
             return False
         return self._made_with is not loaded
@@ -221,7 +214,7 @@ class Link:
         connection stays if the peer refuses this node, or cannot be reached. The old connection is
         closed if the peer's certificate is no longer accepted.
         """
-        loaded = self._identity.tls.loaded
+        loaded = self.identity.tls.loaded
         try:
             return await (await self._dial(in_plaintext_too=self.uses_tls)).settled
         except NoTlsError as error:
@@ -246,7 +239,7 @@ class Link:
     def end(self) -> None:
         """Stop sending and reporting; the owner cancels the task."""
         self._has_ended = True
-        self._identity.tls.failures.pop(self.peer.node_id, None)
+        self.identity.tls.failures.pop(self.peer.node_id, None)
         self.connection = None
         for connection in list(self._dialed):
             connection.abort("no longer needed")
@@ -261,14 +254,14 @@ class Link:
         if isinstance(reply, Refused):
             self._is_other_peer = not reply.is_unverified
             if reply.is_stale:
-                self._identity.boots.refused(self.peer, reply.reason)
+                self.identity.boots.refused(self.peer, reply.reason)
             if reply.is_displaced:
-                self._identity.boots.displaced_by[self.peer] = reply.reason
-            self._succession.refused(self.peer, reply)
+                self.identity.boots.displaced_by[self.peer] = reply.reason
+            self.succession.refused(self.peer, reply)
             raise TransportError(f"{self.address} refused: {reply.reason}")
         if not isinstance(reply, Welcome):
             raise TransportError(f"{self.address} answered with an unexpected handshake message")
-        foreign = self._identity.why_foreign(reply)
+        foreign = self.identity.why_foreign(reply)
         if not foreign and reply.node_id != self.peer.node_id:
             foreign = f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
         if foreign:
@@ -276,23 +269,23 @@ class Link:
             raise TransportError(f"wrong peer at {self.address}: {foreign}")
         if reply.incarnation != self.peer.incarnation:
             self._is_other_peer = self._is_replaced = True
-            self._events.peer_replaced(self.peer, reply.incarnation)
+            self.events.peer_replaced(self.peer, reply.incarnation)
             raise TransportError(f"another incarnation of node {self.peer.node_id} answers at {self.address}")
-        stale = self._identity.boots.why_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
+        stale = self.identity.boots.why_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
         if stale:
             self._refuse_stale(stale)
         self._stale_count = 0
-        self._identity.boots.accepted(self.peer)
-        self._succession.accepted(reply)
-        self._identity.tls.failures.pop(self.peer.node_id, None)
+        self.identity.boots.accepted(self.peer)
+        self.succession.accepted(reply)
+        self.identity.tls.failures.pop(self.peer.node_id, None)
         self.start = reply.boots[0] if reply.boots else None
         self._established = True
-        connection.frames_from_now_on(self._deliver, FRAME_BYTES_MAX)
+        connection.frames_from_now_on(self.deliver, FRAME_BYTES_MAX)
         dialed = self._dialed[connection]
         older, self.connection, self._made_with = self.connection, connection, dialed.tls
         dialed.settled.set_result("")
         if older is None:
-            self._events.peer_connected(self.peer)
+            self.events.peer_connected(self.peer)
         else:
             older.retire(RETIRES_WITHIN_S)
 
@@ -308,5 +301,5 @@ class Link:
         self._is_other_peer = True
         self._stale_count += 1
         if self._stale_count >= STALE_COUNT:
-            self._events.peer_rolled_back(self.peer, stale)
+            self.events.peer_rolled_back(self.peer, stale)
         raise TransportError(f"node {self.peer.node_id} at {self.address} is refused: {stale}")

@@ -21,7 +21,7 @@ etcd `rafthttp` compares cluster id, server version and receiver id on each new 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -46,6 +46,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     Attributes:
         is_unconfirmed: The dialer runs on a copied data directory, and has not participated in this
             boot.
+        machine_kind: `store` or `application`, or "" if the dialer does not say what it runs.
     """
 
     version: int
@@ -58,6 +59,7 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     boots: Lineage = ()
     replaces: Replaced = ()
     is_unconfirmed: bool = False
+    machine_kind: str = ""
 
 
 class BootstrapHello(msgspec.Struct, frozen=True, tag="bootstrap"):
@@ -91,8 +93,8 @@ class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True)
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
-    """The identity of the acceptor, which accepts messages from the dialer. `is_unconfirmed`: see
-    `PeerHello`.
+    """The identity of the acceptor, which accepts messages from the dialer. `PeerHello` describes
+    the fields.
     """
 
     version: int
@@ -103,6 +105,7 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     boots: Lineage = ()
     replaces: Replaced = ()
     is_unconfirmed: bool = False
+    machine_kind: str = ""
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -194,6 +197,14 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
         raise TransportError(f"handshake cannot be decoded: {error}") from error
 
 
+class KindCheck(Protocol):
+    """Compares the kinds of two nodes' state machines. `announced` is the kind of this node."""
+
+    announced: str
+
+    def why_refused(self, announced: str) -> str: ...
+
+
 class Identity:
     """The identity of this node. `cluster_id` is a function, as a blank node learns its cluster id
     while it is listening.
@@ -207,8 +218,10 @@ class Identity:
         boots: Boots | None = None,
         replaces: Callable[[], Replaced] = lambda: (),
         tls: NodeTls | None = None,
+        kind: KindCheck | None = None,
     ) -> None:
         pack_peer(me)
+        self._kind = kind
         self.tls = tls or NodeTls()
         self.boots = boots or Boots()
         self._replaces = replaces
@@ -217,29 +230,27 @@ class Identity:
         self.me = me
 
     def hello(self, wanted: PeerId) -> PeerHello:
-        boots = self.boots
-        return PeerHello(
+        own = msgspec.structs.asdict(self.welcome())
+        return PeerHello(**own, wanted_node_id=wanted.node_id, wanted_incarnation=wanted.incarnation)
+
+    def welcome(self) -> Welcome:
+        boots, kind = self.boots, self._kind.announced if self._kind else ""
+        return Welcome(
             WIRE_VERSION,
             self.cluster,
             self.cluster_id(),
             *self.me,
-            *wanted,
             boots.mine,
             self._replaces(),
             boots.is_unconfirmed(),
-        )
-
-    def welcome(self) -> Welcome:
-        boots = self.boots
-        return Welcome(
-            WIRE_VERSION, self.cluster, self.cluster_id(), *self.me, boots.mine, self._replaces(), boots.is_unconfirmed()
+            kind,
         )
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:
         """Return why `other` does not belong to this cluster, or an empty string if it does.
 
         The names must be equal. The ids must be equal if both are known: a blank node has no
-        cluster id yet.
+        cluster id yet. The same holds for the kinds of their state machines.
         """
         cluster_id = self.cluster_id()
         if other.version != WIRE_VERSION:
@@ -248,4 +259,4 @@ class Identity:
             return f"it belongs to cluster {other.cluster!r}, not {self.cluster!r}"
         if other.cluster_id and cluster_id and other.cluster_id != cluster_id:
             return f"it belongs to another cluster named {self.cluster!r} (id {other.cluster_id}, not {cluster_id})"
-        return ""
+        return self._kind.why_refused(other.machine_kind) if self._kind else ""

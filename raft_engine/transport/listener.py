@@ -6,6 +6,7 @@ import asyncio
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -54,45 +55,32 @@ HelloWatcher = Callable[[PeerId, str], None]
 """Called with each accepted peer and its cluster id."""
 
 
+@dataclass(eq=False, repr=False)
 class Listener:
     """The listening socket and all its connections.
 
-    Args:
+    Attributes:
         address_of: Returns the address of a member, or None if the configuration does not name it.
         knows_members: Whether this node's log names other members. After a wipe, the log names no
             members. An unknown boot is then accepted, because it may be the leader at a new
             address. The vote requests of that boot are ignored until the boot is verified.
     """
 
-    def __init__(
-        self,
-        identity: Identity,
-        bootstrap: BootstrapHandler | None,
-        reporter: Reporter,
-        log: LogOnce,
-        queue_bytes_max: int,
-        on_hello: HelloWatcher | None = None,
-        address_of: Callable[[PeerId], str | None] = lambda _peer: None,
-        knows_members: Callable[[], bool] = lambda: True,
-        succession: Succession | None = None,
-        forwarded: Submit | None = None,
-        status: StatusSource | None = None,
-        *,
-        status_only: bool = False,
-    ) -> None:
-        self._identity = identity
-        self._bootstrap = bootstrap
-        self._on_hello_seen = on_hello
-        self._address_of = address_of
-        self._knows_members = knows_members
-        self._succession = succession or Succession()
-        self._forwarded = forwarded
-        self._status = status
-        self._tells_only_status = status_only
-        self._reporter = reporter
-        self._log = log
-        self._queue_bytes_max = queue_bytes_max
-        self._port = TlsPort(identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_handshake)
+    identity: Identity
+    bootstrap: BootstrapHandler | None
+    reporter: Reporter
+    warnings: LogOnce
+    queue_bytes_max: int
+    on_hello: HelloWatcher | None
+    address_of: Callable[[PeerId], str | None]
+    knows_members: Callable[[], bool]
+    succession: Succession
+    forwarded: Submit | None
+    status: StatusSource | None
+    status_only: bool
+
+    def __post_init__(self) -> None:
+        self._port = TlsPort(self.identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_handshake)
         self._acceptor = Acceptor(self._port.accept)
         self._open: dict[Connection, None] = {}
         """The open connections, in the order of their arrival."""
@@ -132,9 +120,9 @@ class Listener:
         """Close the connections that the present TLS settings would not allow."""
         node_ids = {connection: peer.node_id for peer, (connection, _) in self._by_peer.items()}
         for connection in list(self._open):
-            why = self._identity.tls.why_distrusted(connection.certificate, node_ids.get(connection))
+            why = self.identity.tls.why_distrusted(connection.certificate, node_ids.get(connection))
             if why:
-                self._log.warn("an open connection is refused", why)
+                self.warnings.warn("an open connection is refused", why)
                 connection.abort(why)
 
     async def close(self) -> None:
@@ -150,10 +138,10 @@ class Listener:
             await self._all_gone.wait()
 
     def _on_failed_handshake(self, error: Exception, host: str) -> None:
-        why = self._identity.tls.count_refused("raft", error, f"a process at {host}")
+        why = self.identity.tls.count_refused("raft", error, f"a process at {host}")
         if why is not None:
             hint = f"; if it is a node of this cluster: {why.hint}" if why.hint else ""
-            self._log.warn(f"a TLS handshake failed ({why.reason})", f"{why.detail}{hint}")
+            self.warnings.warn(f"a TLS handshake failed ({why.reason})", f"{why.detail}{hint}")
 
     def _accept(self, begun: float) -> Connection:
         """Return the protocol of a new connection, whose client began to send at the time `begun`."""
@@ -161,7 +149,7 @@ class Listener:
             lambda frame: self._on_hello(connection, frame),
             lambda reason: self._on_lost(connection, reason),
             frame_bytes_max=HELLO_BYTES_MAX,
-            queue_bytes_max=self._queue_bytes_max,
+            queue_bytes_max=self.queue_bytes_max,
             on_open=lambda: self._make_room(connection.host),
         )
         self._open[connection] = None
@@ -185,7 +173,7 @@ class Listener:
             oldest = silent[0]  # `silent` contains at least the new connection
         else:
             return
-        self._log.warn(
+        self.warnings.warn(
             "too many inbound connections", f"closing connections that sent no handshake, such as one from {oldest.host}"
         )
         oldest.abort("too many connections")
@@ -197,23 +185,23 @@ class Listener:
             if current is connection:
                 del self._by_peer[peer]
         if connection.is_broken:
-            self._log.warn("an inbound connection was closed", reason)
+            self.warnings.warn("an inbound connection was closed", reason)
         if not self._open:
             self._all_gone.set()
 
     def _on_hello(self, connection: Connection, frame: bytes) -> None:
         hello = decode_hello(frame)
-        if self._tells_only_status and not isinstance(hello, StatusHello):
+        if self.status_only and not isinstance(hello, StatusHello):
             connection.abort("the engine of this node is stopped")
             return
         node_id = hello.node_id if isinstance(hello, PeerHello | StatusHello) else None
-        if why := self._identity.tls.why_no_peer(connection.certificate, node_id):
+        if why := self.identity.tls.why_no_peer(connection.certificate, node_id):
             claimed = "a process" if node_id is None else f"node {node_id}"
-            self._log.warn("a peer is refused because of its certificate", f"{claimed}: {why}")
-            self._reply_and_end(connection, Refused(f"{self._identity.me} refuses {claimed}: {why}"))
+            self.warnings.warn("a peer is refused because of its certificate", f"{claimed}: {why}")
+            self._reply_and_end(connection, Refused(f"{self.identity.me} refuses {claimed}: {why}"))
             return
         if connection.certificate is not None:
-            self._identity.tls.met(connection.certificate, node_id)
+            self.identity.tls.met(connection.certificate, node_id)
         if isinstance(hello, BootstrapHello):
             self._on_bootstrap(connection, hello)
         elif isinstance(hello, ForwardHello):
@@ -224,21 +212,21 @@ class Listener:
             self._on_peer(connection, hello)
 
     def _on_peer(self, connection: Connection, hello: PeerHello) -> None:
-        me = self._identity.me
+        me = self.identity.me
         peer = PeerId(hello.node_id, hello.incarnation)
-        refusal = self._identity.why_foreign(hello)
+        refusal = self.identity.why_foreign(hello)
         if not refusal and hello.node_id == me.node_id:
             refusal = f"node id {hello.node_id} is this node's own"
         if refusal:
-            self._log.warn("a peer is refused", f"{peer}: {refusal}", peer)
-            reply = self._succession.refusal(peer, hello, me) or Refused(f"{me} refuses {peer}: {refusal}")
+            self.warnings.warn("a peer is refused", f"{peer}: {refusal}", peer)
+            reply = self.succession.refusal(peer, hello, me) or Refused(f"{me} refuses {peer}: {refusal}")
             self._reply_and_end(connection, reply)
             return
         if PeerId(hello.wanted_node_id, hello.wanted_incarnation) != me:
-            self._reply_and_end(connection, self._identity.welcome())
+            self._reply_and_end(connection, self.identity.welcome())
             return
-        address = self._address_of(peer)
-        if address is None or self._identity.boots.is_known(peer, hello.boots):
+        address = self.address_of(peer)
+        if address is None or self.identity.boots.is_known(peer, hello.boots):
             self._admit(connection, hello, peer)
         elif peer in self._verifying:
             self._reply_and_end(connection, Refused(f"{me} is verifying {peer} at {address}", is_unverified=True))
@@ -249,44 +237,44 @@ class Listener:
             self._work(self._verify(connection, hello, peer, address))
 
     async def _verify(self, connection: Connection, hello: PeerHello, peer: PeerId, address: str) -> None:
-        """Accept an unknown boot of a peer if the same boot answers at the member's address (decision 17)."""
-        me = self._identity.me
+        """Accept an unknown boot of a peer if the same boot answers at the member's address (docs/internals/design.md)."""
+        me = self.identity.me
         try:
-            found = await identify_peer(address, self._identity, peer.node_id, VERIFY_TIMEOUT_S)
+            found = await identify_peer(address, self.identity, peer.node_id, VERIFY_TIMEOUT_S)
         except TransportError as error:
-            if not self._knows_members():
+            if not self.knows_members():
                 self._admit(connection, hello, peer)
                 return
             reason = f"{me} cannot verify the restart of {peer}: {error}"
-            self._log.warn("a restarted peer cannot be verified at its address", f"{peer}: {error}", peer)
+            self.warnings.warn("a restarted peer cannot be verified at its address", f"{peer}: {error}", peer)
             self._reply_and_end(connection, Refused(reason, is_unverified=True))
             return
         finally:
             self._verifying.discard(peer)
         answering = PeerId(found.node_id, found.incarnation)
-        if self._identity.boots.is_at_its_address(peer, hello.boots, answering, found.boots, found.is_unconfirmed):
+        if self.identity.boots.is_at_its_address(peer, hello.boots, answering, found.boots, found.is_unconfirmed):
             self._admit(connection, hello, peer)
             return
         detail = f"another process answers for node {peer.node_id} at {address}"
-        self._log.warn("a second process of a peer is refused", f"{peer}: {detail}", peer)
+        self.warnings.warn("a second process of a peer is refused", f"{peer}: {detail}", peer)
         self._reply_and_end(connection, Refused(f"{me} refuses {peer}: {detail}", is_displaced=True))
 
     def _admit(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
         """Accept a peer, unless it runs on an older copy of its data directory."""
-        me = self._identity.me
-        stale = self._identity.boots.why_stale(peer, hello.boots, learn=False)
+        me = self.identity.me
+        stale = self.identity.boots.why_stale(peer, hello.boots, learn=False)
         if stale:
-            self._log.warn("a peer on an older copy of its data directory is refused", f"{peer}: {stale}", peer)
+            self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {stale}", peer)
             reason = f"{me} refuses {peer}: {stale}"
-            self._reply_and_end(connection, Refused(reason, is_stale=not self._identity.boots.is_muted()))
+            self._reply_and_end(connection, Refused(reason, is_stale=not self.identity.boots.is_muted()))
             return
         if not connection.is_open:
             return
         if hello.boots and not hello.is_unconfirmed:
-            self._identity.boots.takes_part(peer, hello.boots[0])
-        if self._on_hello_seen is not None:
-            self._on_hello_seen(peer, hello.cluster_id)
-        self._succession.accepted(hello)
+            self.identity.boots.takes_part(peer, hello.boots[0])
+        if self.on_hello is not None:
+            self.on_hello(peer, hello.cluster_id)
+        self.succession.accepted(hello)
         older = self._by_peer.pop(peer, None)
         if older and (connection.certificate or older[0].certificate) and self._starts.get(older[0]) == hello.boots:
             # The peer has replaced the connection, and its last messages may still be on their way.
@@ -295,39 +283,39 @@ class Listener:
             older[0].abort("the peer opened a newer connection")
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
         self._starts[connection] = hello.boots
-        receive = functools.partial(self._reporter.frame_received, FrameReader(peer, me), peer)
-        if not self._knows_members():
+        receive = functools.partial(self.reporter.frame_received, FrameReader(peer, me), peer)
+        if not self.knows_members():
 
             def counts(message: Message) -> bool:
-                return not isinstance(message, VoteRequest) or self._identity.boots.is_known(peer, hello.boots)
+                return not isinstance(message, VoteRequest) or self.identity.boots.is_known(peer, hello.boots)
 
             receive = functools.partial(receive, counts=counts)
         connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
-        connection.send(encode_handshake(self._identity.welcome()))
+        connection.send(encode_handshake(self.identity.welcome()))
 
     def _on_forward(self, connection: Connection, hello: ForwardHello) -> None:
-        me = self._identity
-        if self._forwarded is None:
+        me = self.identity
+        if self.forwarded is None:
             self._reply_and_end(connection, Refused("this node does not accept forwarded writes"))
         elif (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
             self._reply_and_end(connection, Refused(f"{me.me} belongs to another cluster, or speaks another wire version"))
         else:
-            serve_writes(connection, self._forwarded)
+            serve_writes(connection, self.forwarded)
             connection.send(encode_handshake(me.welcome()))
 
     def _on_status(self, connection: Connection, hello: StatusHello) -> None:
-        refusal = why_status_refused(hello, self._identity) if self._status else "this node does not serve status requests"
-        if self._status is None or refusal:
+        refusal = why_status_refused(hello, self.identity) if self.status else "this node does not serve status requests"
+        if self.status is None or refusal:
             self._reply_and_end(connection, Refused(refusal))
             return
         connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-        self._work(self._tell_status(connection, self._status, hello.digest_at))
+        self._work(self._tell_status(connection, self.status, hello.digest_at))
 
     async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:
             reply = encode_handshake(StatusReply(msgspec.Raw(await status(digest_at))), STATUS_BYTES_MAX)
         except Exception as error:  # noqa: BLE001 (whatever the source raises, the asker gets an answer)
-            self._log.warn("sending the status to a member failed", repr(error), error=error)
+            self.warnings.warn("sending the status to a member failed", repr(error), error=error)
             reply = encode_handshake(Refused(f"the request failed: {error}"))
         connection.send(reply)
         connection.finish()
@@ -335,15 +323,15 @@ class Listener:
     def _on_bootstrap(self, connection: Connection, hello: BootstrapHello) -> None:
         if hello.version != WIRE_VERSION:
             self._reply_and_end(connection, Refused(f"it speaks wire version {WIRE_VERSION}, not {hello.version}"))
-        elif hello.cluster != self._identity.cluster:
+        elif hello.cluster != self.identity.cluster:
             self._reply_and_end(
-                connection, Refused(f"it belongs to cluster {self._identity.cluster!r}, not {hello.cluster!r}")
+                connection, Refused(f"it belongs to cluster {self.identity.cluster!r}, not {hello.cluster!r}")
             )
-        elif self._bootstrap is None:
+        elif self.bootstrap is None:
             self._reply_and_end(connection, Refused("it does not accept bootstrap requests"))
         else:
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._work(self._answer(connection, self._bootstrap, hello.request))
+            self._work(self._answer(connection, self.bootstrap, hello.request))
 
     def _work(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -355,7 +343,7 @@ class Listener:
             result = bootstrap(request)
             reply: Reply = Answer(await result if inspect.isawaitable(result) else result)
         except Exception as error:  # noqa: BLE001 (whatever the handler raises, the asker gets an answer)
-            self._log.warn("answering a bootstrap request failed", repr(error), error=error)
+            self.warnings.warn("answering a bootstrap request failed", repr(error), error=error)
             reply = Refused(f"the request failed: {error}")
         self._reply_and_end(connection, reply)
 
@@ -365,7 +353,7 @@ class Listener:
 
 
 def _refusal_of_plaintext() -> bytes:
-    return encode_handshake(Refused("this node accepts only TLS; set [tls] in node.toml of the connecting node"))
+    return encode_handshake(Refused("this node accepts only TLS; give the connecting node tls settings"))
 
 
 def _refuse_more(_frame: bytes) -> None:

@@ -23,7 +23,7 @@ other names, so every node that knows a later boot refuses the copy.
   back, so the copy's boot does not outdate the original. The voters durably drop this exception
   before they confirm the copy.
 
-Source: docs/decisions/0009-incarnations-and-bootstrap.md, 0017-which-process-counts.md.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Backoff, Link
 from raft_engine.transport.forwarding import Submit
-from raft_engine.transport.handshake import Identity, Refused
+from raft_engine.transport.handshake import Identity, KindCheck, Refused
 from raft_engine.transport.interface import TransportEvents
 from raft_engine.transport.listener import BootstrapHandler, HelloWatcher, Listener
 from raft_engine.transport.member_status import StatusSource
@@ -53,6 +53,7 @@ class TcpTransport:
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         status: Returns the status of this node for other members.
         moved: The addresses of nodes that are not where the configuration says.
+        kind: Refuses peers that run another kind of state machine.
         status_only: Close all connections but those that ask for the status.
     """
 
@@ -73,6 +74,7 @@ class TcpTransport:
         status: StatusSource | None = None,
         moved: Mapping[NodeId, str] | None = None,
         tls: NodeTls | None = None,
+        kind: KindCheck | None = None,
         status_only: bool = False,
         backoff_min_ms: int = 20,
         backoff_max_ms: int = 1000,
@@ -86,7 +88,7 @@ class TcpTransport:
         """Messages that were not sent: no connection, a full queue, or too large."""
         self._succession = succession or Succession()
         own_id = cluster_id if callable(cluster_id) else lambda: cluster_id
-        self._identity = Identity(cluster, own_id, me, boots, lambda: self._succession.replaces, tls)
+        self._identity = Identity(cluster, own_id, me, boots, lambda: self._succession.replaces, tls, kind)
         self._bootstrap = bootstrap
         self._forwarded = forwarded
         self._status = status
@@ -108,6 +110,10 @@ class TcpTransport:
     def misaddressed_count(self) -> int:
         """Received frames for or from another incarnation, which were dropped."""
         return self._reporter.misaddressed_count if self._reporter else 0
+
+    def connected_peers(self) -> set[PeerId]:
+        """Return the peers to which this node has opened a connection that still works."""
+        return {peer for peer, (link, _) in self._links.items() if link.connection is not None}
 
     async def introduce(self, addresses: Mapping[PeerId, str], timeout_s: float) -> None:
         """Send this node's identity to each of these members before listening, to learn whether its

@@ -10,7 +10,13 @@ protocol never hears of a failed handshake, and the other side gets no alert wit
 the socket, and the transport of the real protocol. It reports every failure, waits for the other
 side to read the alert, and lets its owner decide when each step of a handshake runs (tls_port.py).
 
-Source: CPython `asyncio/sslproto.py`; RFC 8446 6; decision 18.
+Python cannot switch off the resumption of TLS 1.2 sessions, and a resumed session skips the check of
+the CA. Nodes therefore use only TLS 1.3 without tickets between each other. At the management endpoint,
+the node checks the client's certificate again for each request: it compares the dates with the clock,
+and the fingerprint with `tls.refuse`. A new CA creates a new TLS context, which cannot resume any
+earlier session.
+
+Source: CPython `asyncio/sslproto.py`; RFC 8446 6; docs/internals/design.md.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ import asyncio
 import functools
 import ssl
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, cast
 
 import msgspec
@@ -52,10 +53,11 @@ def speaks_tls(first: bytes) -> bool | None:
     return first[2] != 0 if len(first) > 2 else None
 
 
+@dataclass(eq=False, repr=False)
 class TlsPort:
     """Creates the protocols for the connections of one port.
 
-    Args:
+    Attributes:
         tls: Returns the settings for a new connection, or None if the port does not use TLS.
         make: Returns the protocol of a connection whose client began to send at the given time of
             the event loop.
@@ -63,21 +65,14 @@ class TlsPort:
         failed: Called with the error of a handshake and the address of the client.
     """
 
-    def __init__(
-        self,
-        tls: Callable[[], PortTls | None],
-        make: Callable[[float], asyncio.Protocol],
-        refusal: Callable[[], bytes],
-        failed: Callable[[Exception, str], None],
-        arrivals_max: int = ARRIVALS_MAX,
-        opening_s: float = OPENING_S,
-    ) -> None:
-        self._tls = tls
-        self._make = make
-        self._refusal = refusal
-        self._failed = failed
-        self._arrivals_max = arrivals_max
-        self.opening_s = opening_s
+    tls: Callable[[], PortTls | None]
+    make: Callable[[float], asyncio.Protocol]
+    refusal: Callable[[], bytes]
+    failed: Callable[[Exception, str], None]
+    arrivals_max: int = ARRIVALS_MAX
+    opening_s: float = OPENING_S
+
+    def __post_init__(self) -> None:
         self._arrivals: dict[_Arrival, None] = {}
         """The connections without a protocol, in the order of their arrival."""
         self._turns: HandshakeTurns[_Arrival] = HandshakeTurns()
@@ -87,8 +82,8 @@ class TlsPort:
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol of a new connection."""
-        tls = self._tls()
-        return self._make(asyncio.get_running_loop().time()) if tls is None else _Arrival(self, tls)
+        tls = self.tls()
+        return self.make(asyncio.get_running_loop().time()) if tls is None else _Arrival(self, tls)
 
     async def close(self) -> None:
         """Close all connections that have no protocol yet; return when they are closed."""
@@ -102,7 +97,7 @@ class TlsPort:
 
     def arrived(self, arrival: _Arrival) -> None:
         self._arrivals[arrival] = None
-        if len(self._arrivals) > self._arrivals_max:
+        if len(self._arrivals) > self.arrivals_max:
             silent = (other for other in self._arrivals if other.is_silent)
             next(silent, arrival).socket.abort()
 
@@ -122,14 +117,11 @@ class TlsPort:
     def open(self, arrival: _Arrival, begun: float) -> asyncio.Protocol:
         """Return the protocol for a client that is accepted."""
         self.gone(arrival)
-        return self._make(begun)
+        return self.make(begun)
 
     def fail(self, arrival: _Arrival, error: Exception) -> None:
         self._end(arrival)
-        self._failed(error, arrival.host)
-
-    def refusal(self) -> bytes:
-        return self._refusal()
+        self.failed(error, arrival.host)
 
     def enqueue(self, arrival: _Arrival) -> None:
         """Begin or continue a handshake when its turn comes."""

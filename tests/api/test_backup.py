@@ -54,6 +54,7 @@ async def test_verifying_it_is_paced(alone, pauses):
         assert pauses
 
 
+@pytest.mark.slow
 async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):
     leader = await trio.leader()
     await leader.client_write(b"x" * 3 * PIECE_BYTES, timeout_s=120)
@@ -120,6 +121,7 @@ async def test_a_caller_that_timed_out_gets_an_error_and_the_next_a_backup(make)
         assert words_in(b"".join(backup))[1] == []
 
 
+@pytest.mark.slow
 async def test_it_ends_with_its_engine(trio):
     leader = await trio.leader()
     await leader.client_write(b"word")

@@ -53,6 +53,7 @@ def state_in(data):
     return decode_state(reader.chunks(), reader.snapshot.last_log_id).items
 
 
+@pytest.mark.slow
 def test_it_holds_the_state_at_its_beginning(log):
     before = contents(log.store)
     with begin(log.store) as stream:
@@ -82,6 +83,7 @@ def test_closing_releases_the_view(log):
         stream.read(0, 1)
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_gets_the_rest_from_a_file_and_the_view_is_released(log, monkeypatch):
     with begin(log.store) as stream:
         first = stream.read(0, 1000)

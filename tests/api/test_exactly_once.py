@@ -335,6 +335,7 @@ async def test_writes_side_by_side_are_each_done_once_and_answered_results_are_f
 # -- in a cluster ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_client_that_goes_on_with_the_next_leader_has_each_of_its_writes_done_once(make):
     """Leaders stop under its writes; it sends them again, to the current leader. Snapshots carry
     the sessions to nodes that restart.

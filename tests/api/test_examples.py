@@ -9,6 +9,8 @@ import runpy
 import tempfile
 from pathlib import Path
 
+import pytest
+
 from tests.ports import free_ports
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter.py"
@@ -18,6 +20,7 @@ def free_addresses(count: int) -> dict[int, str]:
     return {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count), start=1)}
 
 
+@pytest.mark.slow
 async def test_counter_example(tmp_path, capsys):
     spec = importlib.util.spec_from_file_location("counter", EXAMPLE)
     counter = importlib.util.module_from_spec(spec)

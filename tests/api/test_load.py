@@ -20,6 +20,8 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.messages import AppendRequest
 from tests.runtime.cluster import Cluster, Words
 
+pytestmark = pytest.mark.slow
+
 HEARTBEATS = 60
 """To two followers: for longer than any election timeout."""
 

@@ -1,4 +1,4 @@
-"""Every name in docs/coming-from-openraft.md exists."""
+"""Every name that docs/migrating.md gives for one of openraft exists."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from raft_engine.api.raft import Raft
 from raft_engine.api.trigger import Trigger
 from raft_engine.api.wait import Wait
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "coming-from-openraft.md").read_text("utf-8")
-ROWS = [line.split("|")[1:-1] for line in PAGE.splitlines() if line.startswith("| ") and "---" not in line]
+PAGE = (Path(__file__).resolve().parents[2] / "docs" / "migrating.md").read_text("utf-8")
+OPENRAFT = PAGE.partition("## From PySyncObj")[0]
+ROWS = [line.split("|")[1:-1] for line in OPENRAFT.splitlines() if line.startswith("| ") and "---" not in line]
 NAMES = sorted({name for row in ROWS for name in re.findall(r"`([A-Za-z_.]+)`", row[1])} - {"here"})
 HOMES = {"Raft": Raft, "Trigger": Trigger, "Wait": Wait, "PendingWrite": PendingWrite}
 MADE_AT_START = {"Raft.progress", "Raft.state_machine"}

@@ -429,6 +429,7 @@ class Choking(Words):
 async def test_a_state_machine_that_dies_leaves_no_caller_waiting(make):
     cluster = await make(1, Choking)
     leader = await cluster.leader()
+    await leader.wait().recovered()
     with pytest.raises(Refused, match="no snapshot today"):
         await leader.trigger.snapshot()
     with pytest.raises(Panicked, match="no write today"):

@@ -12,6 +12,8 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
 from tests.lifecycle.trio import Trio
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def accept(trio: Trio, capsys):
@@ -64,7 +66,7 @@ async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio
 async def test_what_is_known_is_shown_and_a_node_that_is_gone_for_good_is_named(trio: Trio, accept):
     await (await trio.leader()).client_write(b"w")
     trio.copy(3, "nightly")
-    await (await trio.leader()).client_write(b"later")
+    await trio.rafts[3].client_write(b"later", forward=True)
     await trio.stop(3, 1)
     trio.directory(3).rename(trio.path / "damaged")
     shutil.copytree(trio.path / "nightly", trio.directory(3))

@@ -6,9 +6,13 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
 from tests.lifecycle.trio import Trio
+
+pytestmark = pytest.mark.slow
 
 
 async def logged(caplog, text: str) -> None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
+import pytest
+
 from raft_engine.storage.directory.last_contact import Contact, load_contact, save_contact
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_suite import log_id
@@ -16,9 +18,14 @@ from tests.lifecycle.trio import Trio
 FILES = Files()
 
 
-async def test_every_node_notes_soon_after_its_start_up_to_where_it_holds_all(trio: Trio):
+@pytest.fixture
+def begun():
+    return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+@pytest.mark.slow
+async def test_every_node_notes_soon_after_its_start_up_to_where_it_holds_all(begun, trio: Trio):
     leader = await trio.leader()
-    begun = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
     async with asyncio.timeout(120):
         for node_id, raft in trio.rafts.items():
             while (contact := load_contact(trio.directory(node_id), FILES)) is None:  # noqa: ASYNC110 (no event announces a file)

@@ -25,6 +25,8 @@ from raft_engine.types.replaced import ReplacedCluster
 from tests.lifecycle.trio import Trio
 from tests.runtime.cluster import Words
 
+pytestmark = pytest.mark.slow
+
 NEW_ID = "e" * 32
 
 
@@ -87,6 +89,7 @@ async def test_lost_nodes_that_came_back_first_end_at_the_first_contact(trio: Tr
         await trio.rafts[node_id].wait().metrics(lambda seen: seen.leader is None, "no leader")
         while not load_identity(trio.directory(node_id), Files()).superseded_by:  # noqa: ASYNC110 (no event announces a file)
             await asyncio.sleep(0.02)
+    await trio.rafts[1].wait().leader()
     assert (await trio.rafts[1].client_write(b"after")).log_id.index > 7000
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
+from tests.loopback import copy_running
 from tests.polling import until
 from tests.runtime.cluster import Words
 from tests.service.services import Services
@@ -29,7 +30,7 @@ class Trio(Services):
 
     def copy(self, node_id: int, name: str) -> None:
         """Copy a node's directory, whether it runs or not."""
-        shutil.copytree(self.directory(node_id), self.path / name)
+        copy_running(self.directory(node_id), self.path / name)
 
     def put_back(self, node_id: int, name: str) -> None:
         shutil.rmtree(self.directory(node_id))

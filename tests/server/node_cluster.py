@@ -21,6 +21,8 @@ class Cluster:
     async def start(self, *numbers):
         for number in numbers or self.files.addresses:
             self.nodes[number] = await self.files.open(number)
+        for node in self.nodes.values():
+            await node.member.settled()  # forming the cluster restarts each engine
 
     async def stop(self, *numbers):
         for number in numbers or [*self.nodes]:

@@ -18,6 +18,8 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.metrics import ServerState
 from tests.server.node_files import Files, running
 
+pytestmark = pytest.mark.slow
+
 BARRIER = LogId(99, 1, 99)
 
 
@@ -38,8 +40,8 @@ async def run_once(files: Files) -> None:
         await write(node)
 
 
-async def open_node(files: Files, *, starts_engine: bool) -> Node:
-    return await Node.open(load_node_config(files.path(1)), KeyValueHost(), starts_engine=starts_engine)
+async def open_node(files: Files, **options: bool) -> Node:
+    return await Node.open(load_node_config(files.path(1)), KeyValueHost(), **options)
 
 
 def segment_of(files: Files):
@@ -60,6 +62,20 @@ async def test_a_failed_start_raises_an_alarm_with_the_rebuild_until_the_node_is
         assert "--stopped" not in alarm.hint
         await node.wipe(BARRIER, "its log is damaged")
         assert node.alarms == ()
+    finally:
+        await node.close()
+
+
+@pytest.mark.parametrize("pattern", ["log/*.seg", "log/marks", "sm/*.db"])
+async def test_a_node_that_stays_on_damage_can_be_wiped_and_started(files, pattern):
+    await run_once(files)
+    os.truncate(next(files.directory(1).glob(pattern)), 20)
+    node = await open_node(files, stays_on_damage=True, ends_on_failure=True)
+    try:
+        assert ([alarm.code for alarm in node.alarms], node.fatal, node.has_failed) == (["cannot_start"], None, False)
+        await node.wipe(BARRIER, "it is damaged")
+        await node.start_raft()
+        assert node.raft.metrics().recovery.until == BARRIER
     finally:
         await node.close()
 
@@ -85,11 +101,11 @@ async def test_a_wrong_vote_is_blamed_and_never_kept(files, is_foreign):
         with pytest.raises(Damaged):
             await node.start_raft()
         [alarm] = node.alarms
-        assert ("raftctl", "rejoin-node", "1", "--blank") in [step.command for step in alarm.hint_steps]
+        assert ("raftctl", "rejoin-node", "1") in [step.command for step in alarm.hint_steps]
     assert [problem["kind"] for problem in describe(files.directory(1))["problems"]] == ["lost_vote"]
-    for starts_engine in (True, False):
+    for options in ({}, {"starts_engine": False}, {"stays_on_damage": True}):
         with pytest.raises(Damaged) as refusal:
-            await open_node(files, starts_engine=starts_engine)
+            await open_node(files, **options)
         assert (refusal.value.path, refusal.value.hint) == (str(vote), NEW_INCARNATION_HINT)
 
 
@@ -115,3 +131,24 @@ async def test_a_cut_after_the_last_entry_is_no_damage(files):
         await write(node)
         os.truncate(segment_of(files), 100_000)
         node.data_dir.check_log_files()
+
+
+async def test_a_check_of_the_log_reads_the_disk_and_leaves_the_engine_running(files):
+    async with running(files, 1) as (node,):
+        await write(node)
+        assert await node.check_log() == []
+        with segment_of(files).open("r+b") as segment:
+            segment.seek(200)
+            segment.write(b"damage")
+        assert await node.check_log()
+        await node.raft.barrier()
+
+
+@pytest.mark.parametrize(("name", "is_raised"), [("beside", True), ("n3.lost", False)])
+async def test_an_empty_member_reports_its_data_next_door_unless_that_is_marked_as_lost(tmp_path, name, is_raised):
+    files = Files(tmp_path, 3, bootstrap=True)
+    async with running(files, 1, 2, 3) as nodes:
+        await asyncio.gather(*(node.member.settled() for node in nodes))
+    files.directory(3).rename(files.directory(3).with_name(name))
+    async with running(files, 3) as (node,):
+        assert ("data_elsewhere" in [alarm.code for alarm in node.alarms]) is is_raised

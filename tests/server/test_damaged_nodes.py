@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 
 import pytest
 
+from raft_engine.errors import StorageFailed
 from raft_engine.kv.commands import encode_put
+from raft_engine.kv.database import Database
+from raft_engine.types.damage import Fitness
 from tests.kv.database_files import flip
+from tests.loopback import copy_running
 from tests.polling import until
 from tests.server.node_cluster import Cluster
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -41,7 +46,8 @@ async def test_a_leader_that_meets_damage_leaves_service_until_a_scrub_is_clean(
     bad = cluster.leader()
     cluster.alter(bad, b"a")
     assert (await cluster.ask("GET", bad, "/v1/kv/b")).content == b"2"  # it is in the read cache from now on
-    assert (await cluster.ask("GET", bad, "/v1/kv/a")).status_code == 500
+    reply = await cluster.ask("GET", bad, "/v1/kv/a")
+    assert (reply.status_code, f"raftctl rejoin-node {bad}" in reply.json()["hint"]) == (500, True)
     await until(lambda: cluster.leader() not in {None, bad})
     assert f"raftctl rejoin-node {bad}" in cluster.alarms(bad)["state_damaged"].hint
     for path in ("/readyz", "/v1/kv/b", "/v1/kv/b?consistency=stale", "/v1/kv/b?timeout=5s", "/v1/kv?consistency=stale"):
@@ -53,12 +59,14 @@ async def test_a_leader_that_meets_damage_leaves_service_until_a_scrub_is_clean(
     await cluster.start(bad)
     assert "state_damaged" in cluster.alarms(bad)
     assert (await cluster.ask("GET", bad, "/v1/kv/b?consistency=stale")).status_code == 503
+    # The note is the first finding. The scrub after the start adds one, which must not overlap the clean scrub.
+    await until(lambda: cluster.nodes[bad].store.known_damage.count > 1)
 
     await cluster.put("a", b"new")
     await cluster.compare()
     await until(lambda: not cluster.alarms(bad))
     assert (await cluster.ask("GET", bad, "/v1/kv/a")).content == b"new"
-    assert not (cluster.files.directory(bad) / "sm/damaged").exists()
+    await until(lambda: not (cluster.files.directory(bad) / "sm/damaged").exists())
 
 
 async def test_a_node_that_cannot_decide_a_condition_goes_on_voting(started):
@@ -95,8 +103,12 @@ async def test_a_single_voter_serves_what_it_can_verify_and_is_rebuilt_as_advise
 
 
 async def test_an_idle_cluster_finds_the_node_that_differs_without_writing(started):
+    def has_compared_its_last_entry(node):
+        found = node.comparison
+        return found and (found.index, len(found.equal)) == (node.raft.metrics().last_log.index, 2)
+
     cluster = await started(scrub_interval_s=1)
-    await until(lambda: all(node.comparison and len(node.comparison.equal) == 2 for node in cluster.nodes.values()))
+    await until(lambda: all(map(has_compared_its_last_entry, cluster.nodes.values())))
     await cluster.settle()
     bad, last = cluster.follower(), cluster.nodes[1].raft.metrics().last_log
     cluster.make_differ(bad)
@@ -114,9 +126,11 @@ async def test_a_busy_cluster_is_compared_at_a_mark(started):
     bad = cluster.follower()
     cluster.make_differ(bad)
     async with asyncio.timeout(60):
-        while not cluster.alarms(bad):
+        while "state_damaged" not in cluster.alarms(bad):
             await cluster.ask("PUT", cluster.leader() or bad, "/v1/kv/busy", content=b"x")
-    assert [number for number in cluster.nodes if cluster.alarms(number)] == [bad]
+    assert [number for number in cluster.nodes if "state_damaged" in cluster.alarms(number)] == [bad]
+    # A node that has compared itself with the bad node alone reports a difference until its next round.
+    await until(lambda: [number for number in cluster.nodes if cluster.alarms(number)] == [bad])
 
 
 async def test_two_voters_that_differ_blame_nobody(started):
@@ -144,7 +158,7 @@ async def test_the_copy_of_a_running_node_is_compared_or_rebuilt_before_it_serve
     await cluster.put("c", b"3")
     cluster.nodes[moved].store.flush()
     directory = cluster.files.directory(moved)
-    shutil.copytree(directory, cluster.path / "copy")
+    copy_running(directory, cluster.path / "copy")
     await cluster.stop(moved)
     directory.rename(cluster.path / "original")
     (cluster.path / "copy").rename(directory)
@@ -174,6 +188,10 @@ async def test_a_restart_does_not_postpone_the_scrub(started, monkeypatch):
 
 
 async def test_a_write_to_an_altered_page_halts_a_follower_and_is_refused_by_a_last_resort(started):
+    def has_no_fitter_voter(node):
+        leading = node.raft._loop._engine.state.leader
+        return leading and not leading.transfer and {one.fitness for one in leading.progress.values()} == {Fitness.DAMAGED}
+
     cluster = await started(2)
     await cluster.put("a", b"the value that is altered")
     await cluster.stop()
@@ -184,7 +202,8 @@ async def test_a_write_to_an_altered_page_halts_a_follower_and_is_refused_by_a_l
     await until(cluster.leader)
     for number in (1, 2):
         await cluster.ask("GET", number, "/v1/kv/a?consistency=stale")
-    await until(lambda: all(cluster.alarms(number) for number in (1, 2)) and cluster.leader())
+    await until(lambda: all(cluster.alarms(number) for number in (1, 2)))
+    await until(lambda: any(map(has_no_fitter_voter, cluster.nodes.values())))
     await until(lambda: cluster.leader() and not cluster.nodes[cluster.leader()].raft.metrics().out_of_service)
     leader, follower = cluster.leader(), cluster.follower()
     assert (await cluster.ask("PUT", leader, "/v1/kv/a", content=b"new")).json()["code"] == "storage_failed"
@@ -192,3 +211,67 @@ async def test_a_write_to_an_altered_page_halts_a_follower_and_is_refused_by_a_l
     cluster.nodes[leader].raft.submit_write(encode_put(b"a", b"new"), lambda _outcome: None)
     await until(lambda: cluster.nodes[follower].scrub.damage.is_halted)
     assert cluster.nodes[follower].fatal is None
+
+
+# -- findings that are examined again --------------------------------------------------------------
+
+
+def fail_reads(monkeypatch, cluster, number):
+    """Let the reads of one node's database fail. Return the list of the methods that have failed."""
+    failed = []
+
+    def failing(method):
+        def read(database, *arguments):
+            if database.path != cluster.database(number):
+                return method(database, *arguments)
+            failed.append(method.__name__)
+            raise StorageFailed("reading failed", error_name="SQLITE_IOERR_READ")
+
+        return read
+
+    cluster.nodes[number].store.flush()
+    for method in (Database.get, Database.write, Database.pinned):
+        monkeypatch.setattr(Database, method.__name__, failing(method))
+    return failed
+
+
+@pytest.mark.parametrize("reader", ["client", "condition", "writer"])
+async def test_a_failed_read_is_no_damage_and_ends_with_its_cause(started, monkeypatch, reader):
+    monkeypatch.setattr("raft_engine.lifecycle.retries.PAUSE_MIN_S", 0.02)
+    cluster = await started()
+    node = cluster.nodes[bad := cluster.follower()]
+    engine = node.raft
+    with monkeypatch.context() as disk:
+        failed = fail_reads(disk, cluster, bad)
+        if reader == "client":
+            await cluster.ask("GET", bad, "/v1/kv/a")
+        else:
+            await cluster.put("c", b"3", **({"If-None-Match": "*"} if reader == "condition" else {}))
+        await until(lambda: failed.count("pinned") >= 2)
+        assert (node.raft, node.fatal, [*cluster.alarms(bad)]) == (engine, None, ["state_unreadable"])
+        assert not cluster.database(bad).with_name("damaged").exists()
+        assert "rejoin-node" not in cluster.alarms(bad)["state_unreadable"].hint
+        disk.setattr("raft_engine.server.damage_watch.LASTING_S", 0)
+        assert "rejoin-node" in cluster.alarms(bad)["state_unreadable"].hint
+    await until(lambda: node.raft and not node.alarms)
+    await cluster.put("d", b"4")
+    assert (await cluster.ask("GET", bad, "/v1/kv/d?consistency=stale")).content == b"4"
+
+
+async def test_proven_damage_outlasts_the_restart_of_a_halted_node_until_a_scrub_is_clean(started, monkeypatch):
+    monkeypatch.setattr("raft_engine.lifecycle.retries.PAUSE_MIN_S", 0.02)
+    monkeypatch.setattr("raft_engine.server.scrub.IDLE_S", 3600)  # no round begins by itself
+    cluster = await started()
+    node = cluster.nodes[bad := cluster.follower()]
+    engine, revision = node.raft, (await cluster.ask("GET", cluster.leader(), "/v1/kv/a")).headers["etag"]
+    cluster.alter(bad, b"a")
+    await cluster.put("a", b"new", **{"If-Match": revision})
+    await until(lambda: node.store.known_damage.count > 5)
+    assert node.raft is engine
+    cluster.alter(bad, b"a", b"1")
+    await until(lambda: node.raft not in {None, engine})
+    await cluster.settle()
+    assert [*cluster.alarms(bad)] == ["state_damaged"]
+    await cluster.compare()
+    await until(lambda: not cluster.alarms(bad))
+    assert (await cluster.ask("GET", bad, "/v1/kv/a")).content == b"new"

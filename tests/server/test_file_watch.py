@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
 
@@ -12,6 +13,8 @@ from raft_engine.management.access import hash_token, load_tokens
 from raft_engine.server import file_watch
 from raft_engine.server.file_watch import FileWatch
 from tests.server.node_files import Files, running
+
+pytestmark = pytest.mark.slow
 
 
 def mount(secret, version: str, *names: str) -> None:
@@ -85,3 +88,18 @@ def test_a_comment_may_follow_a_token(tmp_path, rest):
     path.write_text(f"admin ann {hash_token('a')}{rest}\nread #7 cert:a.example{rest}\n  # nothing\n")
     path.chmod(0o600)
     assert [token.name for token in load_tokens(path)] == ["ann", "#7"]
+
+
+async def test_repeated_checks_share_a_thread_that_ends_with_them(monkeypatch):
+    monkeypatch.setattr(file_watch, "CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr(file_watch, "STALLED_AFTER_S", 3600)
+    watch, threads = FileWatch(), asyncio.Queue()
+
+    async def check():
+        threads.put_nowait(await watch.read([], threading.current_thread))
+
+    checking = asyncio.create_task(watch.keep_checking(check))
+    first, second = await threads.get(), await threads.get()
+    checking.cancel()
+    await asyncio.to_thread(first.join)
+    assert first is second

@@ -20,11 +20,13 @@ import raft_engine
 from raft_engine.__main__ import main
 from raft_engine.api.raft import Raft
 from raft_engine.errors import InitializeError
+from raft_engine.lifecycle.kind_guard import write_mark
 from raft_engine.management.access import hash_token
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import LogIndex, NodeId, Term
@@ -32,6 +34,8 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.metrics import ServerState
 from tests.messages import mentions
 from tests.server.node_files import Files, running
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -41,7 +45,7 @@ def files(tmp_path) -> Files:
 
 @pytest.fixture
 async def client(files):
-    async with httpx.AsyncClient(base_url=files.addresses[1].management) as made:
+    async with httpx.AsyncClient(base_url=files.addresses[1].management, timeout=60) as made:
         yield made
 
 
@@ -72,7 +76,7 @@ async def until_started(*nodes: Node) -> None:
 # -- a node in this process ------------------------------------------------------------------------
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
     files = Files(tmp_path, bootstrap=True)
     async with running(files, 1) as (node,):
@@ -94,6 +98,7 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
     """The data is in the release before: neither [bootstrap] nor init makes an empty cluster of the
     node.
     """
+    tmp_path = tmp_path.resolve()
     for release in "12":
         (tmp_path / release).mkdir()
     (tmp_path / "current").symlink_to("1")
@@ -110,7 +115,7 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
         (alarm,) = node.alarms
         assert alarm.code == "data_elsewhere"
         assert f"{tmp_path}/1/data/n1 holds" in alarm.detail
-        assert "correct data_dir, the link or the mount" in alarm.hint
+        assert "the link or the mount" in alarm.hint
         with pytest.raises(InitializeError, match="holds data"):
             await node.init(files.addresses)
     (tmp_path / "1" / "data").rename(tmp_path / "2" / "data-1")
@@ -151,7 +156,7 @@ async def test_a_wiped_node_with_its_old_file_waits_mute_and_says_so(tmp_path):
                 while not blank.alarms:  # noqa: ASYNC110 (an alarm sends no event)
                     await asyncio.sleep(0.01)
             assert [alarm.code for alarm in blank.alarms] == ["not_admitted"]
-            assert [alarm.hint for alarm in blank.alarms] == [f"raftctl rejoin-node {node_id} --blank"]
+            assert [alarm.hint for alarm in blank.alarms] == [f"raftctl rejoin-node {node_id}"]
             assert blank.bootstrap_state is BootstrapState.BLANK
             assert blank.raft.metrics().term == 0
         (tmp_path / f"lost{node_id}").rename(tmp_path / f"unused{node_id}")
@@ -233,7 +238,7 @@ async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(fil
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, replaced, tmp_path, monkeypatch):
+async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, replaced, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("raft_engine.lifecycle.member.DIRECTORY_LOOK_S", 0.01)
     async with running(files, 1) as (node,):
         await lead(node, files)
@@ -244,6 +249,7 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, r
             shutil.copytree(tmp_path / "moved", files.directory(1))
         await raft.wait_over()
         assert "moved, removed" in node.fatal
+        assert "raftctl rejoin-node 1" in node.fatal
         assert str(files.directory(1)) in node.fatal
         assert (await client.put("/v1/kv/color", content=b"blue")).status_code == 500
         status = (await client.get("/v1/status")).json()
@@ -251,6 +257,9 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, r
         assert status["free_bytes"] > 0
         while node.raft is not None:  # noqa: ASYNC110 (the member's own clearing up sends no event)
             await asyncio.sleep(0.01)
+        alarms = (await client.get("/v1/status")).json()["alarms"]
+        assert [alarm["detail"] for alarm in alarms if alarm["code"] == "engine_failed"] == [raft.fatal] == [node.fatal]
+        assert node.fatal in caplog.text
         with pytest.raises(DirectoryGoneError):
             await node.start_raft()
         with pytest.raises(DirectoryGoneError):
@@ -272,7 +281,8 @@ async def test_stopping_and_starting_twice_changes_nothing(files):
         assert node.raft is None
 
 
-async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(files, client):
+async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(files, client, monkeypatch):
+    monkeypatch.setattr("raft_engine.lifecycle.retries.PAUSE_MIN_S", 3600)
     async with running(files, 1) as (node,):
         await node.init(files.addresses)
         engine = await node.raft.wait().state(ServerState.LEADER)
@@ -417,7 +427,6 @@ async def live(files: Files, *options: str) -> asyncio.subprocess.Process:
     raise AssertionError((await process.stderr.read()).decode())
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_ends_it_cleanly_with_code_0(files, number):
     process = await live(files)
@@ -533,7 +542,17 @@ def test_check_config_says_that_a_good_file_is_good(tmp_path, capsys):
     assert "node 1 of cluster 'demo'" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("kind", ["store", "application"])
+def test_check_config_notes_that_a_directory_needs_a_state_machine(tmp_path, capsys, kind):
+    files = Files(tmp_path)
+    DataDir(files.directory(1), "demo", 1).close()
+    write_mark(files.directory(1), kind)
+    assert main(["check-config", "--config", str(files.path(1))]) == 0
+    assert ("--state-machine MODULE:CLASS (for example, Shared)" in capsys.readouterr().out) is (kind == "application")
+
+
 def test_check_config_says_where_a_relative_directory_is(tmp_path, capsys, monkeypatch):
+    tmp_path = tmp_path.resolve()
     monkeypatch.chdir(tmp_path.parent)
     path = Files(tmp_path).path(1).relative_to(tmp_path.parent)
     assert main(["check-config", "--config", str(path)]) == 0
@@ -563,7 +582,6 @@ def test_check_config_says_what_is_wrong_and_ends_with_code_3(tmp_path, capsys):
     assert mentions(capsys.readouterr().err, "clutser", "'cluster'")
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("code", "old", "new"),
     [

@@ -282,7 +282,7 @@ def linked(tmp_path: Path) -> Path:
         (tmp_path / name).mkdir()
     (tmp_path / "release" / "node.toml").write_text(GOOD)
     (tmp_path / "etc" / "node.toml").symlink_to("../release/node.toml")
-    return tmp_path
+    return tmp_path.resolve()
 
 
 def started(path: Path) -> None:

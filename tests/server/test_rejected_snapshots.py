@@ -14,6 +14,8 @@ from tests.kv.database_files import execute
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def behind(tmp_path, monkeypatch):
@@ -45,6 +47,7 @@ async def test_after_a_rejected_file_the_leader_sends_rows_and_checks_itself(beh
         execute(cluster.database(number), "CREATE TABLE other(x)")
     await cluster.start(follower)
     await catches_up(cluster, follower)
+    await until(lambda: closed)
     assert (cluster.nodes[follower].data_dir.snapshots.newest().is_point, len(closed)) == (False, 1)
 
 
@@ -63,9 +66,13 @@ async def test_the_receiver_reads_the_file_again_unless_its_pages_and_the_sender
     monkeypatch.setattr(HeldDatabase, "read", read_after_the_check)
     monkeypatch.setattr(disk_store, "check_database", lambda *arguments: checked.append(1) or check(*arguments))
     if damage == "a deleted row":
-        await until(cluster.leader)
         execute(cluster.database(cluster.leader()), "DELETE FROM items WHERE key = ?", b"b")
-    await cluster.start(follower)
+    findings = cluster.nodes[cluster.leader()].scrub.damage
+    with monkeypatch.context() as unaware:  # a leader that knows of its damage hands over, and sends nothing more
+        unaware.setattr(findings, "_update", lambda: None)
+        await cluster.start(follower)
+        await until(lambda: checked or cluster.nodes[follower].raft.metrics().snapshot.index)
+    findings._update()
     await until(lambda: cluster.nodes[follower].store.get(b"b"))
     assert bool(checked) == bool(damage)
 

@@ -163,6 +163,7 @@ def test_dates_that_do_not_matter_are_an_alarm_so_that_they_are_not_forgotten(tm
     assert ["expired_accepted"] == [alarm.code for alarm in alarms]
 
 
+@pytest.mark.slow
 async def test_new_files_are_used_and_wrong_ones_are_not(tmp_path, monkeypatch):
     authority = Authority(tmp_path)
     authority.node(1)
@@ -198,6 +199,7 @@ async def test_other_settings_that_cannot_be_used_stay_an_alarm(tmp_path):
     assert (watch.alarms, watch._tls.loaded) == ((), None)
 
 
+@pytest.mark.slow
 def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tmp_path, capsys):
     assert main(["check-config", "--config", str(write(tmp_path, ""))]) == 0
     assert (
@@ -281,6 +283,7 @@ def test_the_expired_predecessor_of_the_authority_raises_no_alarm(tmp_path):
     assert watch_of(tmp_path).alarms == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replace", "why"),
     [
@@ -315,6 +318,7 @@ async def test_a_reload_does_not_return_to_a_refused_certificate(tmp_path):
     assert watch._tls.loaded.own.chain[0] != refused
 
 
+@pytest.mark.slow
 async def test_a_future_certificate_is_used_when_it_becomes_valid(tmp_path, monkeypatch):
     authority = Authority(tmp_path)
     authority.node(1)

@@ -16,7 +16,10 @@ from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.server.node import Node
 from raft_engine.types.bootstrap import BootstrapState
 from tests.commands.backups import expected_store, write_backup
+from tests.polling import until
 from tests.server.node_files import Files, running
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -53,9 +56,7 @@ async def test_a_cluster_begins_with_the_last_part(node, tmp_path):
     await node.raft.wait(120).leader()
     assert node.store.get(b"key3") == expected_store().get(b"key3")
     assert (await node.raft.client_write(b"not a command")).log_id.index > 10**13
-    assert [
-        path.name for path in (tmp_path / "data" / "n1").iterdir() if "retired" in path.name or path.suffix == ".tmp"
-    ] == []
+    await until(lambda: not any("retired" in path.name or path.suffix == ".tmp" for path in node.data_dir.path.iterdir()))
     assert await node.take_backup(last) == received, "a caller whose reply was lost asks again"
     with pytest.raises(NotAllowed):
         await node.take_backup(Part(b"x" * 32, 100, 0, b""))

@@ -19,12 +19,16 @@ from collections import Counter
 from pathlib import Path
 from types import CodeType
 
+import pytest
+
 from raft_engine.kv import disk_store
 from raft_engine.node_config import parse_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.types.metrics import ServerState
 from tests.ports import free_ports
+
+pytestmark = pytest.mark.slow
 
 BURST = 64
 BURSTS = 12
@@ -35,6 +39,8 @@ that raises it says why.
 CALLS_PER_READ = 15
 QUIET = {"election_timeout_min_ms": 1500, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 500}
 """Few ticks and heartbeats, which are no part of a request."""
+TIMEKEEPING = {"base_events.BaseEventLoop.time", "events.TimerHandle.__lt__"}
+"""The event loop makes more of these calls the longer a burst takes. A request that sets a timer makes others too."""
 PUTS = b"".join(
     b"PUT /v1/kv/key%d HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 256\r\n\r\n%b" % (n, b"v" * 256) for n in range(BURST)
 )
@@ -132,7 +138,8 @@ def _each(calls: Counter[CodeType]) -> Counter[str]:
     """Return how often each function ran for every single request."""
     each: Counter[str] = Counter()
     for code, number in calls.items():
-        each[name_of(code)] += number // BURST
+        if name_of(code) not in TIMEKEEPING:
+            each[name_of(code)] += number // BURST
     return +each
 
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 import pytest_asyncio
 import uvloop
 
+from raft_engine.transport import dialing, forwarding, listener
 from raft_engine.transport.tcp import TcpTransport
+from tests.polling import DEADLINE_S
 from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder
 
 
@@ -16,6 +19,20 @@ from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder
 def pytest_asyncio_loop_factories(config, item):
     """Run every asynchronous test of this folder on both."""
     return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+
+
+@pytest.fixture(autouse=True)
+def _long_time_limits(monkeypatch):
+    """A pause of the process must not end a handshake. A test of a limit shortens it."""
+    for module, limit in (
+        (dialing, "CONNECT_TIMEOUT_S"),
+        (dialing, "HELLO_TIMEOUT_S"),
+        (forwarding, "CONNECT_TIMEOUT_S"),
+        (listener, "HELLO_TIMEOUT_S"),
+        (listener, "VERIFY_TIMEOUT_S"),
+    ):
+        monkeypatch.setattr(module, limit, DEADLINE_S)
+    monkeypatch.setattr(listener, "TlsPort", partial(listener.TlsPort, opening_s=DEADLINE_S))
 
 
 @pytest_asyncio.fixture

@@ -82,8 +82,15 @@ async def read_frame(reader: asyncio.StreamReader) -> bytes:
     return head + await reader.readexactly(LENGTH.unpack(head)[0] - LENGTH.size)
 
 
+@contextlib.contextmanager
+def silent_port():
+    """Yield an address at which only the kernel takes connections, so a client may give up at any moment."""
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        yield f"127.0.0.1:{listening.getsockname()[1]}"
+
+
 @contextlib.asynccontextmanager
-async def silent_server(welcome: bytes | None = None):
+async def silent_server(welcome: bytes):
     """A raw server that sends `welcome` to any peer that has greeted, and reads nothing more;
     yields its address.
     """
@@ -91,8 +98,7 @@ async def silent_server(welcome: bytes | None = None):
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_frame(reader)
-        if welcome is not None:
-            writer.write(welcome)
+        writer.write(welcome)
         await done.wait()
         writer.close()
 

@@ -11,7 +11,7 @@ from raft_engine.transport.bootstrap import ClosedError, NoAnswerError, bootstra
 from raft_engine.transport.handshake import BootstrapHello, encode_handshake
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
-from tests.transport.peers import CLUSTER, CLUSTER_ID, dial_raw, peer, rest_of, silent_server
+from tests.transport.peers import CLUSTER, CLUSTER_ID, dial_raw, peer, rest_of, silent_port
 
 BOB = peer(2)
 QUERY = BootstrapQuery(CLUSTER)
@@ -123,6 +123,5 @@ async def test_no_listener_at_the_address_is_an_error(listening, start):
 
 
 async def test_a_silent_host_is_given_up_in_time():
-    async with silent_server() as address:
-        with pytest.raises(NoAnswerError, match=r"0\.05 s"):
-            await bootstrap_call(address, CLUSTER, QUERY, 0.05)
+    with silent_port() as address, pytest.raises(NoAnswerError, match=r"0\.05 s"):
+        await bootstrap_call(address, CLUSTER, QUERY, 0.05)

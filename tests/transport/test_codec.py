@@ -104,6 +104,7 @@ def test_every_message_of_the_protocol_has_a_kind():
     assert set(KINDS) == set(codec._KINDS)
 
 
+@pytest.mark.slow
 @given(MESSAGES)
 def test_a_message_comes_out_as_it_went_in(message):
     assert message == READER.decode(frame_of(message))

@@ -69,7 +69,7 @@ def test_frames_cut_anywhere_come_out_whole_and_in_order(frames, cuts):
     assert connection.is_open
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_altered_streams_end_the_connection_or_yield_frames():
     target = TARGETS["frame"]
     for number in range(1500):

@@ -71,6 +71,7 @@ def test_a_silent_address_gets_more_soon_and_a_busy_one_later(turns):
     assert len(all_now(busy, STALLED_S)) == 2 * FIRST
 
 
+@pytest.mark.slow
 def test_everybody_gets_a_turn_whatever_happens():
     """Clients of a few addresses come, continue, stall and leave in any order."""
     for seed in range(50):

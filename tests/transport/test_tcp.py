@@ -34,6 +34,7 @@ from tests.transport.peers import (
     read_frame,
     request,
     rest_of,
+    silent_port,
     silent_server,
 )
 
@@ -74,6 +75,7 @@ async def test_a_request_arrives_and_the_answer_comes_back_to_a_node_that_is_no_
     assert (BOB, answer(7)) == await alice_events.messages.get()
 
 
+@pytest.mark.slow
 async def test_ten_thousand_requests_and_their_answers_come_in_order(start):
     alice, alice_events = await start(ALICE)
     bob, _ = await start(BOB, on_message=lambda sender, message: bob.send(sender, answer(message.request_id)))
@@ -92,6 +94,7 @@ async def test_entries_arrive_as_the_records_they_are(pair):
     assert (ALICE, append_request(entries=tuple(entries))) == await bob_events.messages.get()
 
 
+@pytest.mark.slow
 async def test_an_entry_of_many_megabytes_comes_through(pair):
     alice, _, _, bob_events = pair
     entry = make_entry(1, 1, 1, EntryKind.NORMAL, bytes(20_000_000))
@@ -374,7 +377,7 @@ async def test_an_address_that_is_none_is_reported(start):
 async def test_a_host_that_takes_the_connection_but_says_nothing_is_given_up(start, monkeypatch):
     monkeypatch.setattr(dialing, "HELLO_TIMEOUT_S", 0.02)
     alice, events = await start(ALICE)
-    async with silent_server() as silent:
+    with silent_port() as silent:
         alice.set_peers({BOB: address(silent)})
         assert "handshake within" in (await events.losses.get())[1]
 
@@ -406,8 +409,7 @@ async def test_closing_twice_or_before_the_start_is_harmless(start):
 # --- one peer's trouble ---
 
 
-async def test_a_peer_that_does_not_read_is_cut_off_and_the_others_are_served(start, monkeypatch):
-    monkeypatch.setattr("raft_engine.transport.dialing.CONNECT_TIMEOUT_S", 60)  # a busy machine is not what is tested
+async def test_a_peer_that_does_not_read_is_cut_off_and_the_others_are_served(start):
     limit = 1024 * 1024
     alice, events = await start(ALICE, queue_bytes_max=limit)
     carol, carol_events = await start(CAROL)
@@ -547,6 +549,7 @@ async def test_too_many_connections_are_refused_until_some_have_gone(start, monk
     assert BOB == await events.connections.get()
 
 
+@pytest.mark.slow
 async def test_silent_connections_keep_no_member_out(start):
     bob, _ = await start(BOB)
     strangers = [await dial_raw(bob.listening_on, b"") for _ in range(listener.INBOUND_COUNT_MAX + 10)]

@@ -9,16 +9,18 @@ import math
 import random
 import socket
 import ssl
+from itertools import pairwise
 
 import pytest
 import pytest_asyncio
 
 from raft_engine.common.tls import client_context, explain, read_credentials, server_context
-from raft_engine.transport import handshake_scheduler
+from raft_engine.transport import handshake_scheduler, tls_port
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.tls import TlsLayer
 from raft_engine.transport.tls_port import PortTls, TlsPort, speaks_tls
 from tests.certificates import DAY, Authority
+from tests.polling import DEADLINE_S, until
 
 REFUSAL = b"use TLS"
 
@@ -65,6 +67,7 @@ class Port:
         self.port = TlsPort(
             lambda: self.tls, lambda _begun: Echo(self), lambda: REFUSAL, lambda error, _: self.failures.put_nowait(error)
         )
+        self.port.opening_s = DEADLINE_S
         self.acceptor = Acceptor(self.port.accept)
 
     async def start(self) -> None:
@@ -214,6 +217,7 @@ async def test_the_server_learns_why_its_certificate_is_refused(listening, autho
     assert explain(await port.failures.get(), "it").reason == "unknown_authority"
 
 
+@pytest.mark.slow
 async def test_after_300_failed_handshakes_a_good_client_gets_in_and_the_port_closes(listening, authority):
     port = await listening(clients=ssl.CERT_REQUIRED)
     noise = random.Random(2)
@@ -243,6 +247,7 @@ async def say_hello(port, context) -> Client:
     return client
 
 
+@pytest.mark.slow
 async def test_stalled_handshakes_do_not_keep_others_waiting_for_ever(listening, authority):
     port = await listening()
     stalled = [await say_hello(port, context_of(authority)) for _ in range(24)]
@@ -253,6 +258,7 @@ async def test_stalled_handshakes_do_not_keep_others_waiting_for_ever(listening,
         other.transport.abort()
 
 
+@pytest.mark.slow
 async def test_a_crowd_gets_few_handshakes_at_first(listening, authority, monkeypatch):
     """Its program would complete all of them before it sends a request."""
     monkeypatch.setattr(handshake_scheduler, "SILENT_S", math.inf)
@@ -267,19 +273,43 @@ async def test_a_crowd_gets_few_handshakes_at_first(listening, authority, monkey
         client.transport.abort()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_many_clients_at_once_all_get_in(listening, authority):
     port = await listening()
     context = context_of(authority)
     clients = await asyncio.gather(*(connect(port, context) for _ in range(100)))
-    assert len(port.open) == 100
+    await until(lambda: len(port.open) == 100)  # in TLS 1.3 the client's handshake ends first
     for client in clients:
         client.transport.close()
 
 
+@pytest.mark.slow
+async def test_other_work_gets_a_turn_between_any_two_steps_of_handshakes(listening, authority, monkeypatch):
+    loop, step, order = asyncio.get_running_loop(), tls_port._Arrival.step, []
+
+    def recorded(arrival):
+        order.append("handshake")
+        step(arrival)
+
+    def heartbeat():
+        nonlocal due
+        order.append("heartbeat")
+        due = loop.call_soon(heartbeat)
+
+    monkeypatch.setattr(tls_port._Arrival, "step", recorded)
+    port, context, due = await listening(), context_of(authority), loop.call_soon(heartbeat)
+    clients = await asyncio.gather(*(connect(port, context) for _ in range(16)))
+    due.cancel()
+    for client in clients:
+        client.transport.close()
+    assert order.count("handshake") >= 16
+    assert ("handshake", "handshake") not in pairwise(order)
+
+
+@pytest.mark.slow
 async def test_clients_that_wait_for_their_turn_are_not_taken_for_silent_ones(listening, authority, monkeypatch):
     port = await listening()
-    monkeypatch.setattr(port.port, "_arrivals_max", 40)
+    monkeypatch.setattr(port.port, "arrivals_max", 40)
     silent = [await asyncio.open_connection(*port.address) for _ in range(30)]
     context = context_of(authority)
     clients = await asyncio.gather(*(connect(port, context) for _ in range(40)))
@@ -291,7 +321,7 @@ async def test_clients_that_wait_for_their_turn_are_not_taken_for_silent_ones(li
 
 async def test_of_too_many_silent_connections_the_oldest_is_closed(listening, authority, monkeypatch):
     port = await listening()
-    monkeypatch.setattr(port.port, "_arrivals_max", 3)
+    monkeypatch.setattr(port.port, "arrivals_max", 3)
     silent = [await asyncio.open_connection(*port.address) for _ in range(4)]
     with pytest.raises((ConnectionError, EOFError)):
         await silent[0][0].readexactly(1)

@@ -23,6 +23,8 @@ from tests.certificates import CLIENT, DAY, SERVER, Authority
 from tests.messages import mentions
 from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder, address, answer, peer, request
 
+pytestmark = pytest.mark.slow
+
 ALICE, BOB, CAROL = peer(1), peer(2), peer(3)
 
 

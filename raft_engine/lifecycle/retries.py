@@ -1,0 +1,30 @@
+"""Decides whether and when a node tries again after its disk has failed."""
+
+from __future__ import annotations
+
+import time
+
+from raft_engine.errors import StorageFailed
+
+PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 30.0
+CALM_S = 30.0
+"""A failure this long after the last attempt counts as a new one, and gets the shortest pause."""
+
+
+def may_pass(error: BaseException | None) -> bool:
+    """Return whether the engine is started again after this error."""
+    return isinstance(error, StorageFailed) and error.may_pass
+
+
+class Pauses:
+    """Pauses that double. They outlast an engine, because an engine may start well and fail a moment later."""
+
+    def __init__(self) -> None:
+        self._pause_s = self._calm_at = 0.0
+
+    def next_s(self) -> float:
+        """Return the pause before the next attempt."""
+        now = time.monotonic()
+        self._pause_s = PAUSE_MIN_S if now >= self._calm_at else min(2 * self._pause_s, PAUSE_MAX_S)
+        self._calm_at = now + self._pause_s + CALM_S
+        return self._pause_s
