@@ -23,7 +23,7 @@ from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import AFTER_REDIRECT
 
 _MISSING_HINT: Final = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
-_UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node"
+_UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node; if it was revoked, ask for a new one"
 _UNLISTED_HINT: Final = (
     "if the certificate is new, copy the tokens file with its line to every node; if it was revoked, ask for a new one"
 )

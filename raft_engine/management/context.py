@@ -22,6 +22,7 @@ from raft_engine.management.readiness import Readiness
 from raft_engine.management.request_response import HeaderList, Scope, standing_headers
 from raft_engine.management.request_state import state_of
 from raft_engine.management.schema import ExpectBody
+from raft_engine.runtime.fatal_error import FAILURE_HINT
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import RefusalCode
@@ -67,7 +68,7 @@ class Context:
         raft = self.node.raft
         fatal = self.node.fatal
         if fatal is not None:
-            raise ProblemError("fatal", fatal, hint="read the node's log, fix the cause, and restart the process")
+            raise ProblemError("fatal", fatal, hint=FAILURE_HINT)
         if raft is None:
             raise ProblemError(
                 "raft_stopped",

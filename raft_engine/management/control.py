@@ -15,6 +15,7 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
+from raft_engine.management.store_reads import CountsReader
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
@@ -113,6 +114,9 @@ class NodeControl(Protocol):
     def audit(self) -> AuditLog: ...
 
     @property
+    def counts(self) -> CountsReader: ...
+
+    @property
     def raft(self) -> Raft | None:
         """The running engine; None while it is stopped or has failed."""
 
@@ -192,6 +196,9 @@ class NodeControl(Protocol):
             StorageFailed: The disk failed.
         """
 
+    async def check_log(self) -> list[str]:
+        """Read the whole log from disk, and return what is wrong with it."""
+
     async def retired(self) -> list[Retired]:
         """Return the directories with retired data, oldest first.
 
@@ -246,6 +253,3 @@ class NodeControl(Protocol):
 
     def request_shutdown(self) -> None:
         """Begin to shut down the process, and return at once."""
-
-    def free_bytes(self) -> int:
-        """Return the free space in the data directory's file system."""

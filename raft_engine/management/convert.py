@@ -11,6 +11,7 @@ from msgspec import UNSET
 
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
+from raft_engine.common.deployment import here
 from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
@@ -114,6 +115,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         committed=log_id_body(metrics.committed),
         applied=log_id_body(metrics.applied),
         snapshot=log_id_body(metrics.snapshot),
+        deployment=here(),
         snapshot_is_point=metrics.snapshot_is_point,
         purged=log_id_body(metrics.purged),
         membership=_membership_body(metrics),
@@ -127,12 +129,14 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         excluded=exclusion(alarm.code for alarm in alarms),
         fatal=node.fatal or metrics.fatal,
         fatal_code=node.fatal_code if node.fatal or metrics.fatal else None,
-        free_bytes=node.free_bytes(),
+        free_bytes=counts.free_bytes,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
         run=_run_body(counts, node.cluster_id),
         out_of_service=metrics.out_of_service or None,
         scrub=None if node.comparison is None else _scrub_body(node.comparison),
         tls=_tls_body(node.tls, metrics.membership.membership),
+        waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
+        stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
         replication=UNSET
         if metrics.replication is None
         else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},

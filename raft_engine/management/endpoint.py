@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -45,6 +44,9 @@ class Call(msgspec.Struct, frozen=True):
         return expectation_of(body.expect)
 
 
+Handler = Callable[[Call], Awaitable[Reply]]
+
+
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     """The description of one endpoint.
 
@@ -62,7 +64,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     path: str
     role: Role
     summary: str
-    handle: Callable[[Call], Awaitable[Reply]]
+    handle: Handler
     request: type[msgspec.Struct] | None = None
     body_bytes_max: int = JSON_BODY_BYTES_MAX
     query: tuple[str, ...] = ()
@@ -86,8 +88,25 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
         return (*self.query, "expect") if self.mutates else self.query
 
 
-action_endpoint: Final = partial(Endpoint, method="POST", query=("wait", "forward"), replies=ACTED)
-"""Describes an endpoint whose handler replies with `acted`."""
+class Routes:
+    """Collects the endpoints of one topic, in the order in which their handlers are defined."""
+
+    def __init__(self) -> None:
+        self.endpoints: list[Endpoint] = []
+
+    def add(self, route: str, role: Role, summary: str, **fields: Any) -> Callable[[Handler], Handler]:
+        """Return a decorator for the handler of `route`, such as `GET /livez`. `fields` are those of `Endpoint`."""
+        method, path = route.split()
+
+        def register(handle: Handler) -> Handler:
+            self.endpoints.append(Endpoint(method=method, path=path, role=role, summary=summary, handle=handle, **fields))
+            return handle
+
+        return register
+
+    def action(self, route: str, role: Role, summary: str, **fields: Any) -> Callable[[Handler], Handler]:
+        """Return a decorator for a handler that waits for its effect, and replies with `acted`."""
+        return self.add(route, role, summary, query=("wait", "forward"), replies=ACTED, **fields)
 
 
 def acted(call: Call, action: str, requested: dict[str, object], outcome: TriggerOutcome) -> Reply:

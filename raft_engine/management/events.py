@@ -107,14 +107,10 @@ class EventLog:
         news.set()
 
     def _status(self) -> dict[str, Any]:
-        status: dict[str, Any] = msgspec.to_builtins(
-            status_body(self._context.node, metrics_of(self._context.node), _NOT_COUNTED)
-        )
+        node = self._context.node
+        counts = Counts(0, 0, free_bytes=node.counts.last.free_bytes)  # events do not count the keys
+        status: dict[str, Any] = msgspec.to_builtins(status_body(node, metrics_of(node), counts))
         return status
-
-
-_NOT_COUNTED: Final = Counts(0, 0)
-"""Events do not contain these counts."""
 
 
 def _encode(number: str, kind: str, data: object) -> bytes:

@@ -9,9 +9,13 @@ from __future__ import annotations
 import logging
 import os
 import select
+import stat
 import threading
 from collections import deque
+from contextlib import nullcontext
 from typing import Final
+
+from raft_engine.storage.disk_calls import DiskCall
 
 QUEUE_BYTES_MAX: Final = 4 * 1024 * 1024
 FLUSH_S: Final = 2.0
@@ -71,7 +75,9 @@ class LogWriter(logging.Handler):
             missing = self.dropped - self._reported
             notice = self._notice(missing) if missing else b""
             try:
-                self._write_all(notice + b"".join(lines))
+                # A pipe or a terminal that is not read says nothing about a disk.
+                with DiskCall(None) if stat.S_ISREG(os.fstat(self._descriptor).st_mode) else nullcontext():
+                    self._write_all(notice + b"".join(lines))
                 self._reported += missing
             except OSError:
                 with self._changed:

@@ -29,6 +29,8 @@ from raft_engine.errors import (
     WouldLose,
 )
 from raft_engine.management import schema
+from raft_engine.runtime.fatal_error import FAILURE_HINT
+from raft_engine.storage.recovery_hints import for_node
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.hints import Hint, run, steps_of
 from raft_engine.types.ids import NOBODY, NodeId
@@ -216,7 +218,7 @@ def as_problem(error: Exception) -> ProblemError:
             return ProblemError(RefusalCode.SHUTTING_DOWN.value, str(error))
         case Fatal():
             detail, hint = (error.message, error.hint) if isinstance(error, StorageFailed) else (str(error), "")
-            return ProblemError("fatal", detail, hint=hint or "read the node's log, fix the cause, and restart the process")
+            return ProblemError("fatal", detail, hint=hint or FAILURE_HINT)
         case WouldLose():
             return ProblemError("would_lose", error.message, hint=error.hint)
         case StorageError():
@@ -256,6 +258,8 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
     row = PROBLEMS[problem.code]
     leader = None if metrics is None else leader_body(metrics, problem.leader or metrics.leader, tls)
     hint = problem.hint or _usual_hint(problem.code, leader)
+    if metrics is not None and isinstance(hint, Hint):
+        hint = for_node(hint, metrics.me.node_id)
     body = schema.Problem(
         type=_TYPE_PREFIX + problem.code,
         title=row.title,

@@ -146,7 +146,7 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
         raise ProblemError(
             "host_refused",
             f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}",
-            hint="use an advertised address, or add the name to security.allowed_hosts in node.toml",
+            hint="use an advertised address, or add the name to security.allowed_hosts (allowed_hosts= of open_raft)",
         )
 
 

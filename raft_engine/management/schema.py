@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from raft_engine.common.deployment import Deployment
 from raft_engine.types.hints import HintStep
 
 _INT64_MAX = 2**63 - 1
@@ -325,7 +326,9 @@ class RestoreRequest(Mutation, frozen=True, kw_only=True):
 
 
 class RemoveRetiredRequest(RestoreRequest, frozen=True, kw_only=True):
-    """A request to delete the directory `retired`."""
+    """A request to delete the directory `retired`. With `discard`, it is deleted even if an undo may need it."""
+
+    discard: bool = False
 
 
 class RetireRequest(Mutation, frozen=True, kw_only=True):
@@ -422,6 +425,11 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         excluded: The code of the alarm that excludes this node from every quorum.
             The field is null if there is no such alarm.
         snapshot_is_point: Whether the newest snapshot has no copy of the data.
+        deployment: How the node is run, so that a client can print commands that fit its machine.
+        waiting_ms: On the leader, how long the oldest entry that each member has not stored has
+            waited. For the leader itself, a committed entry waits until it is applied.
+        stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
+            the leader itself while it is out of service.
     """
 
     cluster: str
@@ -461,9 +469,12 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     out_of_service: str | None = None
     scrub: ScrubBody | None = None
     snapshot_is_point: bool = False
+    deployment: Deployment | None = None
     excluded: str | None = None
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
+    waiting_ms: dict[int, int] | UnsetType = UNSET
+    stalled_members: tuple[int, ...] | UnsetType = UNSET
 
 
 class ClientBody(msgspec.Struct, frozen=True):
@@ -514,7 +525,7 @@ class HealthLimits(msgspec.Struct, frozen=True):
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The health of the cluster. `reachable` is the number of voters that run the expected
-    incarnation, are reached by their leader, are not recovering and are not excluded.
+    incarnation, are reached by their leader, and are not recovering, excluded or stalled.
     `failure_tolerance` is how many of them may fail.
 
     During a joint change the numbers are those of the voter set with fewer reserves.
@@ -587,6 +598,12 @@ class DigestReply(msgspec.Struct, frozen=True):
     digest: str
     algorithm: str = "sha256"
     program: str = ""
+
+
+class LogCheck(msgspec.Struct, frozen=True):
+    """What is wrong with the log on a node's disk. The list is empty if the log is intact."""
+
+    problems: list[str]
 
 
 class WipeReply(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
@@ -18,14 +18,21 @@ from raft_engine.kv.store import KeyValueStore
 
 T = TypeVar("T")
 
+COUNTING_S: Final = 0.5
+"""How long fresh counts may take: half the time that raftctl and other members allow for a status."""
+
 
 class Counts(NamedTuple):
-    """What a status reports about the store. `lock` is the cluster lock of the runbooks."""
+    """What a status reports about the store and its disk. `lock` is the cluster lock of the runbooks,
+    and `backed_up_at` is the time of the last recorded backup, in seconds since 1970.
+    """
 
     keys: int
     data_bytes: int
     lock: Holder | None = None
     file_bytes: int = 0
+    free_bytes: int = 0
+    backed_up_at: float | None = None
 
 
 async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
@@ -33,8 +40,34 @@ async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
     return await asyncio.to_thread(read) if store.is_on_disk else read()
 
 
-async def count_keys(store: KeyValueStore) -> Counts:
-    return await ask(store, lambda: Counts(store.key_count, store.data_bytes, _lock(store), store.file_bytes))
+class CountsReader:
+    """Reads the counts in one thread at a time, and falls back on the `last` counts while the disk hangs."""
+
+    def __init__(self, free_bytes: Callable[[], int]) -> None:
+        self.last = Counts(0, 0, free_bytes=free_bytes())
+        self._free_bytes = free_bytes
+        self._reading: asyncio.Future[None] | None = None
+        self._due = 0.0
+
+    async def read(self, store: KeyValueStore, cluster_id: str) -> Counts:
+        """Return counts that were read after this call began, unless a read is overdue."""
+        loop = asyncio.get_running_loop()
+
+        async def refresh() -> None:
+            free_bytes = await asyncio.to_thread(self._free_bytes)
+            self.last = await ask(store, lambda: _count(store, cluster_id, free_bytes))
+
+        if self._reading is not None and not self._reading.done():  # that read may miss the caller's last write
+            await asyncio.wait([self._reading], timeout=self._due - loop.time())
+        if self._reading is None or self._reading.done():
+            self._reading, self._due = loop.create_task(refresh()), loop.time() + COUNTING_S
+        await asyncio.wait([self._reading], timeout=self._due - loop.time())
+        return self.last
+
+
+def _count(store: KeyValueStore, cluster_id: str, free_bytes: int) -> Counts:
+    backed_up_at = _last_backup(store, cluster_id)
+    return Counts(store.key_count, store.data_bytes, _lock(store), store.file_bytes, free_bytes, backed_up_at)
 
 
 def _lock(store: KeyValueStore) -> Holder | None:
@@ -45,21 +78,12 @@ def _lock(store: KeyValueStore) -> Holder | None:
     return None if item is None else decode_holder(item[0])
 
 
-async def last_backup(store: KeyValueStore, cluster_id: str) -> float | None:
-    """Return when the last recorded backup of this cluster was taken, in seconds since 1970. Return
-    None if there is no record.
-    """
-    try:
-        item = await ask(store, lambda: store.get(RECORD_KEY))
-    except RaftError:
-        return None  # other metrics report the problem
-    if item is None:
-        return None
-    try:
-        record = decode_record(item[0])
-    except ValueError:
-        return None
-    return record.time.timestamp() if record.is_of(cluster_id) else None
+def _last_backup(store: KeyValueStore, cluster_id: str) -> float | None:
+    with contextlib.suppress(RaftError, ValueError):  # other metrics report a store that cannot be read
+        item = store.get(RECORD_KEY)
+        if item is not None and (record := decode_record(item[0])).is_of(cluster_id):
+            return record.time.timestamp()
+    return None
 
 
 def check_absence_is_proved(store: KeyValueStore) -> None:

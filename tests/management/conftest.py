@@ -13,6 +13,14 @@ from raft_engine.management.http.fast_path import FastPath
 from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import Endpoint
+from tests.polling import DEADLINE_S
+
+
+@pytest.fixture(autouse=True)
+def _long_time_limits(monkeypatch):
+    """A pause of the process must not look like a disk or a member that hangs. A test of a limit shortens it."""
+    for limit in ("store_reads.COUNTING_S", "audit.WRITE_S", "routes.cluster_status.MEMBER_ANSWERS_WITHIN_S"):
+        monkeypatch.setattr(f"raft_engine.management.{limit}", DEADLINE_S)
 
 
 @pytest.fixture

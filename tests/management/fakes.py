@@ -18,6 +18,7 @@ from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
+from raft_engine.management.store_reads import CountsReader
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.storage.memory import MemorySnapshots
@@ -259,6 +260,7 @@ class FakeNode:
         self.failure: Exception | None = None
         self.incarnations = {}
         self.tls = NodeTls()
+        self.counts = CountsReader(lambda: 10**9)
         self.audited = []
         self.audit = AuditLog(
             SimpleNamespace(
@@ -301,6 +303,9 @@ class FakeNode:
         is_whole = part.offset + len(part.data) == part.size_bytes
         return Received(part.offset + len(part.data), "e" * 32 if is_whole else "")
 
+    async def check_log(self) -> list[str]:
+        return []
+
     async def retired(self) -> list[Retired]:
         return [Retired("retired-1", 10, "rejoin", None), Retired("retired-2", 10, "recovery", "it is the only copy")]
 
@@ -334,6 +339,3 @@ class FakeNode:
 
     def request_shutdown(self) -> None:
         self.calls.append(("request_shutdown",))
-
-    def free_bytes(self) -> int:
-        return 10**9

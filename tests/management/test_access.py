@@ -15,6 +15,7 @@ from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.secured import TOKENS, secured
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", [*ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS], ids=lambda row: f"{row.method} {row.path}")
 @pytest.mark.parametrize("given", [None, *TOKENS], ids=str)
 async def test_every_endpoint_is_closed_to_every_role_below_its_own(node, app, client, row, given):
@@ -51,6 +52,7 @@ async def test_the_roles_are_those_of_the_contract():
     assert Role.ADMIN is role_of.pop(("GET", "/v1/settings/compare"))
     assert Role.WRITE is role_of.pop(("GET", "/v1/settings/may-write"))
     assert Role.OPERATE is role_of.pop(("GET", "/v1/history"))
+    assert Role.OPERATE is role_of.pop(("GET", "/v1/check-log"))
     assert all(role <= Role.READ for (method, _), role in role_of.items() if method == "GET")
     keys = {role_of.pop((method, path)) for method, path in list(role_of) if method != "GET" and path.startswith("/v1/kv")}
     assert {Role.WRITE} == keys
@@ -225,3 +227,10 @@ async def test_an_admin_compares_the_tokens(node, client, ending, status):
     tag = tag_of(parse_line(f"{role}  {role} {hash_token(text + ending)}") for role, text in reversed(TOKENS.items()))
     headers = {"authorization": f"Bearer {TOKENS[Role.ADMIN]}", "if-match": f'"{tag}"'}
     assert status == (await client.get("/v1/settings/compare", headers=headers)).status_code
+
+
+async def test_an_unknown_token_may_be_new_or_revoked(node, client):
+    node.security = secured()
+    reply = await client.get("/v1/status", headers={"authorization": "Bearer wrong"})
+    assert "if the token is new" in reply.text
+    assert "if it was revoked" in reply.text

@@ -98,6 +98,7 @@ def test_one_client_has_a_whole_network_of_ipv6(auth):
     assert "" == auth.ask(GOOD, "2001:db8:0:1::1")
 
 
+@pytest.mark.slow
 def test_memory_is_limited(auth):
     for number in range(10_000):
         auth.ask("wrong", f"10.0.{number // 256}.{number % 256}")

@@ -28,6 +28,8 @@ from tests.management.fakes import refused
 from tests.management.wire import until
 from tests.properties import examples
 
+pytestmark = pytest.mark.slow
+
 VALUE = bytes(range(256)) * 4000
 
 

@@ -305,6 +305,7 @@ lines = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(
     max_examples=examples(200),
     deadline=None,

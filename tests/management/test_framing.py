@@ -66,6 +66,7 @@ def stored(node: FakeNode) -> list:
     return node.store.scan(b"", b"", 10)[0]
 
 
+@pytest.mark.slow
 @settings(
     max_examples=examples(100), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )

@@ -19,6 +19,8 @@ from raft_engine.management.request_response import (
 )
 from tests.campaigns.fuzz import Target, fuzz
 
+pytestmark = pytest.mark.slow
+
 INPUTS = 10_000
 HEADERS = b"Host: localhost\r\nUser-Agent: a/1\r\nAccept: */*\r\nConnection: keep-alive\r\n"
 REQUESTS = [

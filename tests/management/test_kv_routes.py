@@ -458,6 +458,7 @@ async def test_a_state_machine_that_returns_nonsense_is_a_bug_of_ours(node, clie
     assert "state machine returned" in caplog.text
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(key=st.binary(min_size=1, max_size=40), value=st.binary(max_size=60))
 async def test_any_key_and_value_come_back_as_they_went(client, key, value):

@@ -105,6 +105,7 @@ def cut(data: bytes, chance: random.Random) -> list[bytes]:
     return [data[start:end] for start, end in zip([0, *places], [*places, len(data)], strict=True)]
 
 
+@pytest.mark.slow
 async def test_both_paths_answer_the_same_bytes_alike_however_they_are_cut(endpoint, serve):
     servers = endpoint.server, (await serve(fast_path=False)).server
     for seed in range(150):
@@ -124,6 +125,7 @@ async def test_input_without_end_is_refused_as_it_arrives(endpoint, name, step):
     assert (await Client(endpoint.server).exchange(pieces, random.Random(1))).startswith(b"HTTP/1.1 431")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", [get(b"a"), get(b"a?consistency=stale"), get(b"a", b"X-Other: 1\r\n")])
 async def test_replies_are_made_only_as_fast_as_they_are_read(endpoint, request_):
     await endpoint.talk([put(b"a", b"v" * 20_000)], ["PUT"])
@@ -142,6 +144,7 @@ async def test_reads_that_are_confirmed_together_copy_one_large_value(endpoint):
     client.connection.connection_lost(None)
 
 
+@pytest.mark.slow
 async def test_pipelined_requests_are_parsed_as_they_are_answered(endpoint):
     client = Client(endpoint.server)
     requests = (b"GET /livez" + HOST + b"\r\n") * 2000
@@ -168,7 +171,7 @@ async def test_the_client_that_is_stalled_longest_is_disconnected_at_the_limit(e
     assert endpoint.server._server._admission._unsent_bytes == 0
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_a_node_under_a_cap_on_memory_withstands_input_past_every_limit(tmp_path):
     files = Files(tmp_path, bootstrap=True)
     (tmp_path / "tokens").write_text(f"write ann {hash_token('t')}\n")

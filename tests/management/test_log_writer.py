@@ -68,7 +68,7 @@ def test_control_characters_are_escaped_in_both_formats():
     assert json.loads(as_json)["message"] == HOSTILE
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_node_with_a_full_pipe_serves_counts_and_ends(tmp_path):
     files, (reading, writing) = Files(tmp_path, bootstrap=True), full_pipe()
     url = files.addresses[1].management
@@ -89,6 +89,7 @@ def test_a_node_with_a_full_pipe_serves_counts_and_ends(tmp_path):
         os.close(writing)
 
 
+@pytest.mark.slow
 def test_a_node_survives_sighup_while_it_loads_and_writes_its_last_line(tmp_path):
     files = Files(tmp_path, bootstrap=True)
     hook = f"sys.addaudithook(lambda event, args: event == 'import' and args[0] == 'uvloop' and os.kill(os.getpid(), {signal.SIGHUP:d}))"

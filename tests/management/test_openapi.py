@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import PROBLEMS
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
@@ -49,6 +51,7 @@ def test_every_reference_leads_somewhere():
         assert target
 
 
+@pytest.mark.slow
 def test_every_operation_has_a_success_its_errors_and_a_name_of_its_own():
     names = [operation["operationId"] for _, _, operation in operations()]
     assert len(set(names)) == len(names)

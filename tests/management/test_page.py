@@ -123,7 +123,7 @@ def browser(tmp_path_factory):
         yield running
 
 
-needs_browser = pytest.mark.exhaustive
+needs_browser = pytest.mark.full
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
     text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; tolerates no failure", "does not answer")
     assert "Node 3 (127.0.0.1:3): does not answer" in text
     assert "connection refused" in text
-    assert "raftctl rejoin-node 3 --blank" in text
+    assert "raftctl rejoin-node 3" in text
     assert "Node 2: low_space" in text
     assert "2 MiB are free" in text
     assert "free some space" in text
@@ -201,6 +201,8 @@ def verdicts_of_raftctl(reply) -> dict[str, str]:
         pytest.param(cluster(n2=alarm("state_damaged")), id="damaged"),
         pytest.param(cluster(n2={"recovering": {"until": None, "reason": "wiped"}}), id="recovering"),
         pytest.param(cluster(n2={"runtime_config": {"enable_elect": False}}), id="drained"),
+        pytest.param(cluster(n1={"waiting_ms": {"3": 9000}, "stalled_members": [3]}), id="stalled follower"),
+        pytest.param(cluster(n1={"waiting_ms": {"1": 9000}, "stalled_members": [1]}), id="stalled leader"),
         pytest.param(replicating(lag=LIMITS.lag_max), id="behind"),
         pytest.param(replicating(lag=LIMITS.lag_max + 1), id="far behind"),
         pytest.param(replicating(state="snapshot"), id="snapshot"),
@@ -240,9 +242,9 @@ def test_it_names_a_run_in_place_of_its_steps(browser, stub):
     browser.open(stub.url)
     assert "What is wrong" not in browser.shows("rejoin-node of node 3 is running; nothing to do")
     stub.cluster = cluster(errors=(3,), n1={"run": run | {"running": False}})
-    assert "--blank" not in browser.shows("A runbook is unfinished", "raftctl rejoin-node 3")
+    assert "empty directory" not in browser.shows("A runbook is unfinished", "raftctl rejoin-node 3")
     stub.cluster = cluster(leader=None, errors=(2, 3))
-    assert "--blank" not in browser.shows("raftctl recover plan")
+    assert "empty directory" not in browser.shows("raftctl recover plan")
     assert browser.errors() == []
 
 

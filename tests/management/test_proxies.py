@@ -1,4 +1,4 @@
-"""A node behind a proxy. The tests with nginx use the configuration in docs/clients.md."""
+"""A node behind a proxy. The tests with nginx use the configuration in docs/http-api.md."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.ports import free_ports
 from tests.server.node_files import Files
 
 TRUSTED = (ip_network("10.0.0.0/24"), ip_network("127.0.0.1"))
-SECTION = (Path(__file__).parents[2] / "docs/clients.md").read_text().partition("## Behind nginx")[2]
+SECTION = (Path(__file__).parents[2] / "docs/http-api.md").read_text().partition("## Behind nginx")[2]
 LOGIN = """
     listen 127.0.0.1:%d;
     gzip on; gzip_types *; gzip_min_length 1;
@@ -54,6 +54,7 @@ def test_the_client_is_the_last_address_that_is_no_trusted_proxy(peer, header, c
     assert client_address(peer, header.encode(), TRUSTED) == client
 
 
+@pytest.mark.slow
 def test_nothing_that_a_client_sends_changes_its_address():
     chance = random.Random(1)
     for _ in range(2000):
@@ -71,6 +72,7 @@ def test_a_trusted_proxy_is_an_address_or_a_network(tmp_path):
         load_node_config(path)
 
 
+@pytest.mark.slow
 async def test_wrong_tokens_count_for_the_client_and_not_for_its_proxy(node, client):
     node.security = msgspec.structs.replace(secured(), trusted_proxies=TRUSTED)
 
@@ -123,11 +125,13 @@ async def user(site):
         yield http
 
 
+@pytest.mark.slow
 async def test_nginx_passes_events_on_at_once(user):
     async with user.stream("GET", "/v1/events") as stream:
         assert "event: status" in await anext(stream.aiter_text())
 
 
+@pytest.mark.slow
 async def test_nginx_keeps_keys_values_and_tags_as_they_are(node, user):
     for path, key in (("u//x", b"u//x"), ("u/x", b"u/x"), ("a%2F..%2Fb%3F%20%25", b"a/../b? %")):
         await user.put(f"/v1/kv/{path}", content=key)
@@ -136,6 +140,7 @@ async def test_nginx_keeps_keys_values_and_tags_as_they_are(node, user):
     assert (await user.put("/v1/kv/u//x", content=bytes(2**20), headers={"if-match": tag})).status_code == 200
 
 
+@pytest.mark.slow
 async def test_the_audit_log_has_the_client_of_a_trusted_nginx(node, user):
     await user.post("/v1/trigger/snapshot", json={}, headers={"x-forwarded-for": "192.0.2.1"})
     node.security = msgspec.structs.replace(node.security, trusted_proxies=())
@@ -144,7 +149,7 @@ async def test_the_audit_log_has_the_client_of_a_trusted_nginx(node, user):
     assert addresses == [("127.0.0.5", "127.0.0.1"), ("127.0.0.1", None)]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_the_page_works_behind_a_login_and_a_prefix(node, site, tmp_path):
     loop = asyncio.get_running_loop()
 

@@ -25,6 +25,8 @@ from tests.management.fakes import MEMBERSHIP, FakeNode, refused
 from tests.management.recorded import RECORDED
 from tests.samples import comparing
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 TIMEOUT_S = 240
 """A JVM that starts on a busy machine."""
@@ -73,7 +75,7 @@ async def test_recorded_requests_store_their_value(endpoint, packets):
         assert [(reply.status, reply.body) for reply in replies[1::2]] == [(200, b"hello")] * 2
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_java(endpoint):
     if shutil.which("javac") is None:
         pytest.skip("no JDK is installed")

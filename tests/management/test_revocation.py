@@ -102,6 +102,7 @@ async def test_a_change_continues_and_is_audited_but_its_client_gets_no_result(e
     assert (node.audited[1]["event"], node.audited[1]["status"]) == ("end", 200)
 
 
+@pytest.mark.slow
 async def test_a_download_is_cut_off(endpoint, node):
     for number in range(24):
         node.raft.apply(encode_put(b"%d" % number, bytes(2**20)))

@@ -218,6 +218,7 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "free_bytes": 10**9,
         "kv": {"keys": 0, "bytes": 0},
         "snapshot_is_point": False,
+        "deployment": {"config": "node.toml", "is_service": False},
         "tls": None,
         "replication": {
             "2": {
@@ -817,6 +818,7 @@ async def test_the_memory_for_replies_is_bounded(app, client, monkeypatch):
 # --- what is wrong with a request -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", MUTATIONS, ids=lambda row: row.path)
 @pytest.mark.parametrize(
     "body",
@@ -959,6 +961,14 @@ async def test_only_retired_data_that_nothing_needs_is_removed(node, client, nam
     )
     assert status == reply.status_code
     assert ("remove_retired", name) not in node.calls
+
+
+@pytest.mark.parametrize(("name", "is_removed"), [("retired-1", True), ("retired-2", False)])
+async def test_discard_gives_up_an_undo_but_never_the_only_copy(node, client, name, is_removed):
+    await node.stop_raft()
+    body = {"confirm_node": 1, "confirm_cluster": "demo", "retired": name, "discard": True}
+    await client.post("/v1/node/remove-retired", json=body)
+    assert (("remove_retired", name) in node.calls) is is_removed
 
 
 @pytest.mark.parametrize(

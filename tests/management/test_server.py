@@ -21,6 +21,7 @@ from tests.properties import examples
 from tests.transport.peers import gone
 
 
+@pytest.mark.slow
 async def test_a_write_goes_through_a_socket_and_comes_back(http):
     assert (await http.put("/v1/kv/a%20b", content=b"x" * 200_000)).status_code == 200
     reply = await http.get("/v1/kv/a%20b")
@@ -65,6 +66,7 @@ async def test_a_stopped_endpoint_is_gone_and_its_port_free(endpoint):
         pass
 
 
+@pytest.mark.slow
 async def test_stopping_answers_a_long_poll(endpoint, http):
     etag = (await http.get("/v1/status")).headers["etag"]
     asking = asyncio.create_task(http.get("/v1/status", params={"since": etag, "wait": "10m"}))
@@ -73,6 +75,7 @@ async def test_stopping_answers_a_long_poll(endpoint, http):
     assert (await asking).status_code == 304
 
 
+@pytest.mark.slow
 async def test_stopping_answers_a_write_that_hangs_and_does_not_claim_that_it_was_not_done(endpoint, http, monkeypatch):
     endpoint.node.raft.write_answer = "never"
     submitted = asyncio.Event()
@@ -220,6 +223,7 @@ words = st.sampled_from(
 texts = st.text(st.characters(min_codepoint=33, max_codepoint=255), max_size=30)
 
 
+@pytest.mark.slow
 @settings(
     max_examples=examples(150),
     deadline=None,
@@ -250,6 +254,7 @@ async def test_nothing_a_client_sends_is_answered_with_a_500(endpoint, method, p
     assert reply == b"" or status_of(reply) < 500
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.binary(min_size=1, max_size=300))
 async def test_no_bytes_are_answered_with_a_500(endpoint, data):
@@ -266,6 +271,7 @@ async def test_a_connection_taken_while_the_endpoint_stops_is_closed_too(endpoin
         assert await asyncio.to_thread(gone, stranger)
 
 
+@pytest.mark.slow
 async def test_events_are_streamed_until_the_client_goes(endpoint, http):
     endpoint.node.raft.watched.clear()
     async with http.stream("GET", "/v1/events") as reply:
@@ -282,6 +288,7 @@ async def test_events_are_streamed_until_the_client_goes(endpoint, http):
     assert status_of(reply) == 200
 
 
+@pytest.mark.slow
 async def test_a_stopping_endpoint_ends_its_streams(endpoint, http):
     async with http.stream("GET", "/v1/events") as reply:
         lines = reply.aiter_lines()

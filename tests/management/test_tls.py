@@ -99,6 +99,7 @@ async def test_a_refused_certificate_loses_its_role_on_open_connections(endpoint
     connection[1].close()
 
 
+@pytest.mark.slow
 async def test_connections_end_when_their_authority_is_removed_or_tls_is_required(endpoint, tmp_path):
     endpoint.node.tls.use(load_tls(settings_of(endpoint.authority, mode="allow"), 1))
     plain = await asyncio.open_connection("127.0.0.1", endpoint.port)
@@ -143,6 +144,7 @@ async def test_connections_are_freed_without_the_garbage_collector(endpoint, is_
         gc.enable()
 
 
+@pytest.mark.slow
 async def test_a_session_of_tls_1_2_ends_with_the_settings_of_its_handshake(endpoint):
     """Python cannot switch its resumption off, and a resumed session is not verified again."""
     context = client_context(read_credentials(None, None, endpoint.authority.file))
@@ -170,7 +172,7 @@ def test_status_and_metrics_have_only_certificates_in_use(tmp_path):
     node = Endpoint(issuing).node
     for member_or_not in (2, 9):
         node.tls.met(read_certificates(issuing.node(member_or_not)[0].read_bytes())[0], member_or_not)
-    lines = [line.rpartition(" ") for line in exposition(Context(node), Counts(0, 0), None).splitlines()]
+    lines = [line.rpartition(" ") for line in exposition(Context(node), Counts(0, 0)).splitlines()]
     ends = {series: float(value) for series, _, value in lines if series.startswith("raft_tls_not_after_seconds")}
     assert [series.partition("{")[2] for series in ends] == [
         'which="own",node="0",subject="CN=node-1"}',
@@ -186,6 +188,7 @@ def test_status_and_metrics_have_only_certificates_in_use(tmp_path):
     assert shown.authority == shown.authorities[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["refused", "expired", "authority"])
 async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, authority, cause, monkeypatch, tmp_path):
     monkeypatch.setattr("raft_engine.management.revocation.CHECK_INTERVAL_S", 0.01)
@@ -209,6 +212,7 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
     writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
 @pytest.mark.parametrize(("mode", "scheme"), [("require", "https"), ("allow", "http")])
 async def test_a_node_that_requires_tls_sends_no_client_to_plaintext(endpoint, authority, header, mode, scheme):

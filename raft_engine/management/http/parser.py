@@ -14,6 +14,7 @@ Source: uvicorn `protocols/http/httptools_impl.py` for the overridden methods.
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any, Final, Protocol, cast
 
 import httptools
@@ -41,6 +42,9 @@ PIECE_BYTES: Final = 4096
 BODY_PROGRESS_BYTES: Final = 1024 * 1024
 """Each time this many further bytes of a body have arrived, the time limit of the request starts again."""
 NEVER: Final = float("inf")
+_errors: Final = logging.Logger(__name__, logging.ERROR)  # noqa: LOG001 (its level is not the application's to set)
+"""Takes the place of uvicorn's logger, and drops its messages about connections and clients' mistakes."""
+_errors.parent = logging.getLogger("raft_engine.management.server")
 
 
 class StatusSource(Protocol):
@@ -62,6 +66,7 @@ class ParsingConnection(HttpToolsProtocol):
 
     def __init__(self, **kwargs: Any) -> None:
         super().__init__(**kwargs)
+        self.logger, self.access_log = _errors, False
         self.socket: asyncio.Transport
         self.begun = self.idle_from = NEVER
         self.is_parsing = False
@@ -288,7 +293,7 @@ class ParsingConnection(HttpToolsProtocol):
             }
         )
         lines = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
-        source = cast("StatusSource", self.app)
+        source = cast("StatusSource", self.config.app)
         source.count_refused(problem.status)
         headers = (*self.server_state.default_headers, *source.standing(), *problem_headers(problem), *lines)
         return STATUS_LINE[problem.status] + b"".join(b"%b: %b\r\n" % header for header in headers) + b"\r\n" + body

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Iterator
 from typing import cast
 
 import msgspec
@@ -44,19 +43,15 @@ class ManagementServer:
     def __init__(self, node: NodeControl) -> None:
         self.app = ManagementApp(node)
         self._server = _Server(
-            uvicorn.Config(
+            _Config(
                 self.app,
                 http=Connection,
                 ws="none",
                 lifespan="off",
                 interface="asgi3",
-                log_config=None,
-                log_level=logging.ERROR,
-                access_log=False,
                 proxy_headers=False,
                 server_header=False,
                 timeout_keep_alive=KEEP_ALIVE_S,
-                timeout_graceful_shutdown=GRACE_S,
             ),
             self.app,
         )
@@ -81,7 +76,7 @@ class ManagementServer:
         Raises:
             TransportError: The address cannot be listened on.
         """
-        self._serving = asyncio.create_task(self._server.serve([]), name="management")
+        self._serving = asyncio.create_task(self._server.serve(), name="management")
         ready = asyncio.create_task(self._server.ready.wait())
         await asyncio.wait((self._serving, ready), return_when=asyncio.FIRST_COMPLETED)
         if self._serving.done():
@@ -93,7 +88,7 @@ class ManagementServer:
             await self.stop()
             reason = error.strerror or str(error)
             raise TransportError(
-                f"the management endpoint cannot listen on {host}:{port}: {reason}; free the port or change listen.management"
+                f"the management endpoint cannot listen on {host}:{port}: {reason}; free the port or choose another management address"
             ) from error
         self._sweeping = asyncio.create_task(
             sweep(self._server.server_state.connections, asyncio.get_running_loop()), name="management-sweep"
@@ -139,8 +134,13 @@ def _refusal_of_plaintext() -> bytes:
     return head % (PROBLEM_JSON, len(body)) + body
 
 
+class _Config(uvicorn.Config):
+    def configure_logging(self) -> None:
+        """Leave uvicorn's loggers alone, because an application's own server may use them."""
+
+
 class _Server(uvicorn.Server):
-    """uvicorn without its signal handlers, and with an event for the end of its start."""
+    """uvicorn without its signal handlers and log messages, and with an event for the end of its start."""
 
     def __init__(self, config: uvicorn.Config, app: ManagementApp) -> None:
         super().__init__(config)
@@ -149,26 +149,28 @@ class _Server(uvicorn.Server):
         self._fast_path: FastPath | None = None
         self._admission = Admission(cast("set[Connection]", self.server_state.connections), app.context.bodies)
 
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start without a socket, as an `Acceptor` accepts the connections."""
-        await super().startup(sockets)
+    async def serve(self, sockets: list[socket.socket] | None = None) -> None:
+        """Run until `should_exit` is set. There is no socket, as an `Acceptor` accepts the connections."""
+        self.config.load()
         now = asyncio.get_running_loop().time
         if self._app.context.node.has_store:
             self._fast_path = FastPath(self._app.context, lambda: self.server_state.default_headers, now)
         self.ready.set()
+        await self.main_loop()
+        await self.shutdown(sockets)
 
     def make_connection(self) -> asyncio.Protocol:
-        state = self.lifespan.state
-        return Connection(
-            self._fast_path, self._admission, config=self.config, server_state=self.server_state, app_state=state
-        )
+        return Connection(self._fast_path, self._admission, config=self.config, server_state=self.server_state, app_state={})
 
-    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        await super().shutdown(sockets)
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:  # noqa: ARG002 (uvicorn's signature)
+        for connection in list(self.server_state.connections):
+            connection.shutdown()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(GRACE_S):
+                while self.server_state.connections or self.server_state.tasks:  # noqa: ASYNC110 (uvicorn has no event)
+                    await asyncio.sleep(0.01)
+        for task in self.server_state.tasks:
+            task.cancel()
         if self.server_state.tasks:  # cancelled requests still send an error to their clients
             await asyncio.wait(self.server_state.tasks, timeout=LAST_WORD_S)
         for connection in list(self.server_state.connections):

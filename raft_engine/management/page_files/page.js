@@ -61,6 +61,8 @@ function lagOf(id, status, leader) {
   return target.matching || !status?.applied ? target.lag : Math.max(0, (leader.committed?.index ?? 0) - status.applied.index);
 }
 
+const isStalled = (id, leader) => leader?.stalled_members?.includes(Number(id));
+
 function stateOf(id, member, leader) {
   const { status, error } = member;
   if (!status) return [error.code === "older_version" ? "runs an older version" : "does not answer", error.code === "older_version" ? "warn" : "bad"];
@@ -73,7 +75,9 @@ function stateOf(id, member, leader) {
   if (target === "unreachable") return ["unreachable from the leader", "bad"];
   if (target === "reverted") return ["lost data, excluded", "bad"];
   if (target === "snapshot") return ["receiving a snapshot", "warn"];
+  if (isStalled(id, leader)) return ["stalled", "bad"];
   if (status.alarms.some((alarm) => alarm.code === "state_damaged")) return [`${status.state}, damaged`, "warn"];
+  if (status.alarms.some((alarm) => alarm.code === "state_unreadable")) return [`${status.state}, read errors`, "warn"];
   if (status.out_of_service) return [`${status.state}, not verified`, "warn"];
   if (status.runtime_config?.enable_elect === false) return [`${status.state}, drained`, "warn"];
   return [status.state, status.state === "candidate" ? "warn" : "good"];
@@ -128,7 +132,7 @@ function troublesOf(cluster, leader) {
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
     if (!member.status && className === "bad") {
       const ifLost = cluster.has_quorum
-        ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id} --blank`), step("if its machine is gone", `raftctl replace-node ${id} --with URL`)]
+        ? [step("if its data is gone, start it with an empty directory, then", `raftctl rejoin-node ${id}`), step("if its machine is gone", `raftctl replace-node ${id} --with URL`)]
         : [step("if a majority has lost its data for good, stop the survivors and follow", "raftctl recover plan --help")];
       found.push({ title, detail: member.error.detail, hint_steps: [step("start its process, restart it if it hangs, or check the network"), ...ifLost] });
     } else if (className === "bad" && !member.status.fatal && !member.status.alarms.length) {
@@ -154,24 +158,24 @@ function checksOf(cluster, leader) {
   const where = (holds) => Object.keys(cluster.members).filter((id) => holds(cluster.members[id], leader?.replication?.[id], id));
   const named = (...groups) => groups.filter(([ids]) => ids.length).map(([ids, words]) => `${list(ids)} ${words}`).join(", ");
   const check = (name, problem, otherwise) => [name, problem ? "degraded" : "ok", problem || otherwise];
-  const absent = where((member, _, id) => stateOf(id, member, leader)[1] === "bad");
+  const absent = where((member, _, id) => stateOf(id, member, leader)[1] === "bad" || (isStalled(id, leader) && !member.status?.recovering));
   const recovering = where(({ status }) => status?.recovering);
   const dissent = where(({ status, voter }) => voter && status && status.state !== "shutdown" && (status.leader !== leader?.node_id || status.term !== leader.term));
   const notUp = named([absent, "unavailable"], [recovering.filter((id) => !absent.includes(id)), "recovering"]);
   const isSilent = (member) => !member.status && member.error.code !== "older_version";
-  const stalled = where((member, target) => target && (isSilent(member) || target.state !== "replicate"));
+  const stalled = where((member, target, id) => isStalled(id, leader) || (target && (isSilent(member) || target.state !== "replicate")));
   const slow = where((_, target, id) => target?.lag > limits.lag_max && !stalled.includes(id));
   const blank = where(({ status }) => status && (status.birth ?? "started") !== "started");
   const armed = where((_, target) => target?.revert_armed);
   const alarms = alarmsOf(cluster).filter((alarm) => !limits.accepted_alarms.includes(alarm.code));
-  const hasQuorum = cluster.has_quorum && (leader?.last_quorum_acked_ms_ago ?? 0) <= limits.quorum_silent_ms_max;
+  const hasQuorum = cluster.has_quorum && !isStalled(leader?.node_id, leader) && (leader?.last_quorum_acked_ms_ago ?? 0) <= limits.quorum_silent_ms_max;
   const spare = cluster.failure_tolerance;
   const leads = leader && `node ${leader.node_id} leads term ${leader.term}`;
   return [
     leader ? check("leader", dissent.length && `${leads}; ${named([dissent, "not following"])}`, leads) : ["leader", "no quorum", "no node leads"],
     ["quorum", hasQuorum ? "ok" : "no quorum", `${cluster.reachable} of ${cluster.voters} voters up, ${cluster.quorum} needed`],
     ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare || hasQuorum ? tolerates(spare) : "too few for writes"}`],
-    check("replication", leader ? named([stalled, "not receiving entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
+    check("replication", leader ? named([stalled, "not storing entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
     check("recovery", named([recovering, "recovering"], [blank, "blank"], [armed, "allowed to rejoin with less data"]), "no node is recovering"),
     check("alarms", alarms.length && count(alarms.length, "alarm", "alarms"), "none"),
   ];
@@ -226,6 +230,7 @@ function rowOf(id, member, leader, asked) {
   const samples = [...(lags.get(id) ?? []), lag].slice(-SAMPLES_MAX);
   lags.set(id, samples);
   const behind = element("td", lag === null ? "unknown" : lag === 0 ? "no\u00a0lag" : count(lag, "entry", "entries"));
+  if (isStalled(id, leader)) behind.append(element("small", `waiting for ${Math.round(leader.waiting_ms[id] / 1000)} s`));
   if (samples.some((sample) => sample)) behind.append(...curve(samples));
   const [state, className] = stateOf(id, member, leader);
   const shown = element("td", state, state === "leader" ? "good leads" : className);

@@ -14,7 +14,7 @@ from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import log_id_body
-from raft_engine.management.endpoint import Call, Endpoint, acted, action_endpoint
+from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.kept_backups import KeptBackup
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
@@ -37,11 +37,56 @@ _BEGIN_CODES: Final = (
     "storage_failed",
 )
 
+routes: Final = Routes()
 
+
+def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
+    """Return whether this part begins or completes a backup. A backup may have thousands of parts."""
+    return body.offset == 0 or body.offset + len(body.data) == body.size_bytes
+
+
+@routes.add(
+    "PUT /v1/new-cluster",
+    Role.ADMIN,
+    "Upload part of a backup (at most 700 KiB) to an empty node. The last part starts a new cluster.",
+    request=schema.NewClusterRequest,
+    is_logged=_is_first_or_last,
+    query=("forward",),
+    replies={200: schema.NewClusterReply},
+    codes=("already_initialized", "precondition_failed", "would_lose", "storage_failed", "start_failed"),
+)
+async def new_cluster(call: Call) -> Reply:
+    body: schema.NewClusterRequest = call.body
+    if body.offset + len(body.data) > body.size_bytes:
+        raise malformed("the uploaded part extends past the backup's size_bytes")
+    async with call.context.lifecycle_lock:
+        call.context.check_expectation(body.expect)
+        received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))
+    return json_reply(schema.NewClusterReply(received.received_bytes, received.cluster_id or None))
+
+
+@routes.add(
+    "POST /v1/backup",
+    Role.OPERATE,
+    "Create a backup with every write acknowledged so far, to download by its id. 202 means that it is not finished yet.",
+    request=schema.BackupRequest,
+    query=("wait", "forward"),
+    replies={200: schema.BackupReply, 202: schema.BackupReply},
+    codes=_BEGIN_CODES,
+)
 async def begin(call: Call) -> Reply:
     return await _begin(call, as_stream=False)
 
 
+@routes.add(
+    "POST /v1/backup-stream",
+    Role.OPERATE,
+    "Begin a backup that is created while it is downloaded in order. Size and checksum come with its last parts.",
+    request=schema.BackupRequest,
+    query=("wait", "forward"),
+    replies={200: schema.BackupReply, 202: schema.BackupReply},
+    codes=_BEGIN_CODES,
+)
 async def begin_stream(call: Call) -> Reply:
     return await _begin(call, as_stream=call.context.node.has_store)
 
@@ -74,6 +119,15 @@ async def _begin(call: Call, *, as_stream: bool) -> Reply:
     return json_reply(reply)
 
 
+@routes.add(
+    "GET /v1/backup/{id}",
+    Role.OPERATE,
+    "Download the backup, or a part of it with Range. The node keeps it until ten minutes after the last request.",
+    query=("wait",),
+    replies={200: _OCTETS, 206: _OCTETS, 304: ""},
+    codes=("backup_not_found", "range_not_satisfiable", "timed_out", "storage_failed"),
+    has_tag=True,
+)
 async def fetch(call: Call) -> Reply:
     kept = call.context.backups.find(call.path["id"])
     backup = await kept.ready(call.wait_s)
@@ -127,80 +181,11 @@ def _attachment(about: BackupDescription) -> tuple[bytes, bytes]:
     return b"content-disposition", b'attachment; filename="%b"' % file_name(about).encode()
 
 
+@routes.action(
+    "DELETE /v1/backup/{id}", Role.OPERATE, "Release a backup, so that the node can free its space.", request=schema.Mutation
+)
 async def drop(call: Call) -> Reply:
     backup_id = call.path["id"]
     was_there = await call.context.backups.drop(backup_id)
     detail = "the backup was deleted" if was_there else "the node had no such backup"
     return acted(call, "drop_backup", {"id": backup_id}, TriggerOutcome(was_there, True, detail))
-
-
-async def new_cluster(call: Call) -> Reply:
-    body: schema.NewClusterRequest = call.body
-    if body.offset + len(body.data) > body.size_bytes:
-        raise malformed("the uploaded part extends past the backup's size_bytes")
-    async with call.context.lifecycle_lock:
-        call.context.check_expectation(body.expect)
-        received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))
-    return json_reply(schema.NewClusterReply(received.received_bytes, received.cluster_id or None))
-
-
-def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
-    """Return whether this part begins or completes a backup. A backup may have thousands of parts."""
-    return body.offset == 0 or body.offset + len(body.data) == body.size_bytes
-
-
-BACKUP_ENDPOINTS: Final = (
-    Endpoint(
-        method="PUT",
-        path="/v1/new-cluster",
-        role=Role.ADMIN,
-        summary="Upload part of a backup (at most 700 KiB) to an empty node. The last part starts a new cluster.",
-        handle=new_cluster,
-        request=schema.NewClusterRequest,
-        is_logged=_is_first_or_last,
-        query=("forward",),
-        replies={200: schema.NewClusterReply},
-        codes=("already_initialized", "precondition_failed", "would_lose", "storage_failed", "start_failed"),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/backup",
-        role=Role.OPERATE,
-        summary="Create a backup with every write acknowledged so far, to download by its id. 202 means that it is not finished yet.",
-        handle=begin,
-        request=schema.BackupRequest,
-        query=("wait", "forward"),
-        replies={200: schema.BackupReply, 202: schema.BackupReply},
-        codes=_BEGIN_CODES,
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/backup-stream",
-        role=Role.OPERATE,
-        summary="Begin a backup that is created while it is downloaded in order. Size and checksum come with its last parts.",
-        handle=begin_stream,
-        request=schema.BackupRequest,
-        query=("wait", "forward"),
-        replies={200: schema.BackupReply, 202: schema.BackupReply},
-        codes=_BEGIN_CODES,
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/backup/{id}",
-        role=Role.OPERATE,
-        summary="Download the backup, or a part of it with Range. The node keeps it until ten minutes after the last request.",
-        handle=fetch,
-        query=("wait",),
-        replies={200: _OCTETS, 206: _OCTETS, 304: ""},
-        codes=("backup_not_found", "range_not_satisfiable", "timed_out", "storage_failed"),
-        has_tag=True,
-    ),
-    action_endpoint(
-        method="DELETE",
-        path="/v1/backup/{id}",
-        role=Role.OPERATE,
-        summary="Release a backup, so that the node can free its space.",
-        handle=drop,
-        request=schema.Mutation,
-    ),
-)

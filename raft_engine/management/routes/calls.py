@@ -6,6 +6,7 @@ Like the keys of the store, these calls are data, so the audit log has only thei
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
@@ -14,7 +15,7 @@ from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.access import Role
 from raft_engine.management.control import Application
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.problems import ProblemError, as_problem, problem_body
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.management.schema import Mutation, Problem
@@ -97,10 +98,48 @@ class BatchReply(Struct, frozen=True):
     replies: list[BatchItem]
 
 
+routes: Final = Routes()
+_call: Final = partial(routes.add, query=("wait",), is_call=True)
+
+
+@_call(
+    "POST /v1/queries",
+    Role.READ,
+    "Run a query of the node's replicated class, or wait until its result changes. Works on any member.",
+    request=QueryRequest,
+    body_bytes_max=BODY_BYTES_MAX,
+    replies={200: CallReply},
+    codes=(*_ANY_CALL, "timed_out"),
+)
+@_call(
+    "POST /v1/commands",
+    Role.WRITE,
+    "Carry out a command of the node's replicated class. Works on any member.",
+    request=CommandRequest,
+    body_bytes_max=BODY_BYTES_MAX,
+    replies={200: CallReply},
+    codes=(*_ANY_CALL, "session_expired", "outcome_unknown", "timed_out"),
+)
 async def one_call(call: Call) -> Reply:
     return json_reply(await _carry_out(_application(call), call, call.body))
 
 
+@_call(
+    "POST /v1/queries/batch",
+    Role.READ,
+    f"Send up to {outcome.BATCH_CALLS_MAX} independent queries in one request. Works on any member.",
+    request=QueryBatch,
+    replies={200: BatchReply},
+    codes=("not_supported", "raft_stopped", "shutting_down"),
+)
+@_call(
+    "POST /v1/commands/batch",
+    Role.WRITE,
+    f"Send up to {outcome.BATCH_CALLS_MAX} independent commands in one request. Works on any member.",
+    request=CommandBatch,
+    replies={200: BatchReply},
+    codes=("not_supported", "raft_stopped", "shutting_down"),
+)
 async def batch(call: Call) -> Reply:
     """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
     application = _application(call)
@@ -137,48 +176,3 @@ def _application(call: Call) -> Application:
         hint = "to use connect, start the nodes with: raft-engine serve --config FILE --state-machine Shared"
         raise ProblemError("not_supported", "this node's state machine is not a Replicated class", hint=hint)
     return application
-
-
-CALL_ENDPOINTS: Final = (
-    Endpoint(
-        method="POST",
-        path="/v1/commands",
-        role=Role.WRITE,
-        summary="Carry out a command of the node's replicated class. Works on any member.",
-        handle=one_call,
-        request=CommandRequest,
-        body_bytes_max=BODY_BYTES_MAX,
-        query=("wait",),
-        replies={200: CallReply},
-        codes=(*_ANY_CALL, "session_expired", "outcome_unknown", "timed_out"),
-        is_call=True,
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/queries",
-        role=Role.READ,
-        summary="Run a query of the node's replicated class, or wait until its result changes. Works on any member.",
-        handle=one_call,
-        request=QueryRequest,
-        body_bytes_max=BODY_BYTES_MAX,
-        query=("wait",),
-        replies={200: CallReply},
-        codes=(*_ANY_CALL, "timed_out"),
-        is_call=True,
-    ),
-    *(
-        Endpoint(
-            method="POST",
-            path=f"/v1/{calls}/batch",
-            role=role,
-            summary=f"Send up to {outcome.BATCH_CALLS_MAX} independent {calls} in one request. Works on any member.",
-            handle=batch,
-            request=request,
-            query=("wait",),
-            replies={200: BatchReply},
-            codes=("not_supported", "raft_stopped", "shutting_down"),
-            is_call=True,
-        )
-        for calls, role, request in (("commands", Role.WRITE, CommandBatch), ("queries", Role.READ, QueryBatch))
-    ),
-)

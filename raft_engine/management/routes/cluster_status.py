@@ -19,7 +19,6 @@ from raft_engine.lifecycle.member import OlderMemberError
 from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of, status_body
-from raft_engine.management.store_reads import count_keys
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import ReplicationState, ServerState
@@ -33,7 +32,7 @@ Answer = dict[str, object] | schema.MemberError
 
 async def encoded_status(node: NodeControl) -> bytes:
     """Return the status of this node as JSON."""
-    return msgspec.json.encode(status_body(node, metrics_of(node), await count_keys(node.store)))
+    return msgspec.json.encode(status_body(node, metrics_of(node), await node.counts.read(node.store, node.cluster_id)))
 
 
 async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: set[PeerId]) -> Answer:
@@ -57,7 +56,7 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: 
 
 async def poll_members(node: NodeControl) -> schema.Cluster:
     """Return the state of the cluster: the status of every member, and the quorum."""
-    counts = await count_keys(node.store)
+    counts = await node.counts.read(node.store, node.cluster_id)
     metrics = metrics_of(node)
     view = status_body(node, metrics, counts)
     membership = metrics.membership.membership
@@ -112,6 +111,7 @@ class _Status(msgspec.Struct, frozen=True):
     alarms: tuple[_Alarm, ...] = ()
     excluded: str | None = None
     replication: dict[NodeId, _Row] | None = None
+    stalled_members: tuple[NodeId, ...] = ()
 
     @property
     def exclusion(self) -> str | None:
@@ -150,11 +150,12 @@ def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: C
 
 def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
     """Return the nodes that any leader has fenced, or that the leader of the latest term cannot
-    reach. These nodes cannot acknowledge writes.
+    reach or finds stalled. These nodes cannot acknowledge writes.
     """
     leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
     latest = max((status.term for status in leaders), default=0)
-    return {
+    stalled = {node_id for leader in leaders if leader.term == latest for node_id in leader.stalled_members}
+    return stalled | {
         node_id
         for leader in leaders
         for node_id, target in (leader.replication or {}).items()

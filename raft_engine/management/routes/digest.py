@@ -11,7 +11,7 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import barrier_reply
-from raft_engine.management.endpoint import LEADER_ONLY, Call, Endpoint
+from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Reply, json_reply, parse_count
 from raft_engine.types.ids import LogIndex, NodeId
@@ -19,7 +19,27 @@ from raft_engine.types.outcomes import RefusalCode
 
 _INDEX_MAX: Final = 2**63 - 1
 
+routes: Final = Routes()
 
+
+@routes.add(
+    "POST /v1/barrier",
+    Role.OPERATE,
+    "Append an empty entry and wait until enough voters hold it, not counting the excluded voters. Leader only.",
+    request=schema.BarrierRequest,
+    query=("wait", "forward"),
+    replies={200: schema.BarrierReply},
+    codes=(
+        "no_quorum",
+        "quorum_impossible",
+        "node_not_found",
+        "transfer_in_progress",
+        "leadership_lost",
+        "outcome_unknown",
+        "timed_out",
+        *LEADER_ONLY,
+    ),
+)
 async def barrier(call: Call) -> Reply:
     body: schema.BarrierRequest = call.body
     outcome = await call.context.raft().barrier(
@@ -31,6 +51,14 @@ async def barrier(call: Call) -> Reply:
     return json_reply(barrier_reply(outcome))
 
 
+@routes.add(
+    "GET /v1/digest",
+    Role.READ,
+    "SHA-256 of the state machine: now, or at an index marked by a barrier with digest.",
+    query=("at", "wait"),
+    replies={200: schema.DigestReply},
+    codes=("digest_not_available", "timed_out"),
+)
 async def digest(call: Call) -> Reply:
     context = call.context
     store = context.node.store
@@ -66,37 +94,3 @@ async def digest(call: Call) -> Reply:
 def _no_digest(index: int, why: str) -> ProblemError:
     hint = 'request a new digest: POST /v1/barrier {"digest": true}'
     return ProblemError("digest_not_available", f"no digest of index {index}: {why}", hint=hint)
-
-
-DIGEST_ENDPOINTS: Final = (
-    Endpoint(
-        method="POST",
-        path="/v1/barrier",
-        role=Role.OPERATE,
-        summary="Append an empty entry and wait until enough voters hold it, not counting the excluded voters. Leader only.",
-        handle=barrier,
-        request=schema.BarrierRequest,
-        query=("wait", "forward"),
-        replies={200: schema.BarrierReply},
-        codes=(
-            "no_quorum",
-            "quorum_impossible",
-            "node_not_found",
-            "transfer_in_progress",
-            "leadership_lost",
-            "outcome_unknown",
-            "timed_out",
-            *LEADER_ONLY,
-        ),
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/digest",
-        role=Role.READ,
-        summary="SHA-256 of the state machine: now, or at an index marked by a barrier with digest.",
-        handle=digest,
-        query=("at", "wait"),
-        replies={200: schema.DigestReply},
-        codes=("digest_not_available", "timed_out"),
-    ),
-)

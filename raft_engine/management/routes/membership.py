@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.endpoint import LEADER_ONLY, Call, acted, action_endpoint, check_address
+from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes, acted, check_address
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, parse_count
 from raft_engine.types.hints import Hint, run
@@ -33,7 +33,16 @@ _CHANGES: Final = (
     *LEADER_ONLY,
 )
 
+routes: Final = Routes()
 
+
+@routes.action(
+    "POST /v1/membership/learners",
+    Role.ADMIN,
+    "Add a learner, which replicates everything and does not vote. Leader only.",
+    request=schema.LearnerRequest,
+    codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CHANGES),
+)
 async def add_learner(call: Call) -> Reply:
     body: schema.LearnerRequest = call.body
     check_address(str(body.id), body.raft, body.management)
@@ -75,10 +84,17 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
         raise ProblemError(
             "another_life",
             f"node {peer.node_id} is a voter, but another incarnation of it answers: its data is lost",
-            hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id, "--blank")),
+            hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id)),
         )
 
 
+@routes.action(
+    "POST /v1/membership/voters",
+    Role.ADMIN,
+    "Change the voters by joint consensus; every new voter must be a learner. Leader only.",
+    request=schema.VotersRequest,
+    codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
+)
 async def change_voters(call: Call) -> Reply:
     body: schema.VotersRequest = call.body
     if body.voters is None and not body.add and not body.remove:
@@ -98,6 +114,13 @@ async def change_voters(call: Call) -> Reply:
     return acted(call, "change_voters", asked, outcome)
 
 
+@routes.action(
+    "POST /v1/membership/addresses",
+    Role.ADMIN,
+    "Change the addresses of a voter or a learner. Leader only.",
+    request=schema.AddressRequest,
+    codes=_CHANGES,
+)
 async def set_address(call: Call) -> Reply:
     body: schema.AddressRequest = call.body
     node_id = NodeId(body.id)
@@ -111,44 +134,14 @@ async def set_address(call: Call) -> Reply:
     return acted(call, "set_address", {"id": node_id, "raft": body.raft, "management": address.management}, outcome)
 
 
+@routes.action(
+    "DELETE /v1/membership/{id}",
+    Role.ADMIN,
+    "Remove a voter or a learner. Leader only.",
+    request=schema.Mutation,
+    codes=("empty_membership", *_CHANGES),
+)
 async def remove_member(call: Call) -> Reply:
     node_id = NodeId(parse_count(b"%d" % call.path["id"], "id", 1, _ID_MAX))
     outcome = await call.context.raft().change_membership(remove_members=[node_id], wait_s=call.wait_s, expect=call.expect)
     return acted(call, "remove_member", {"id": node_id}, outcome)
-
-
-MEMBERSHIP_ENDPOINTS: Final = (
-    action_endpoint(
-        path="/v1/membership/learners",
-        role=Role.ADMIN,
-        summary="Add a learner, which replicates everything and does not vote. Leader only.",
-        handle=add_learner,
-        request=schema.LearnerRequest,
-        codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CHANGES),
-    ),
-    action_endpoint(
-        path="/v1/membership/voters",
-        role=Role.ADMIN,
-        summary="Change the voters by joint consensus; every new voter must be a learner. Leader only.",
-        handle=change_voters,
-        request=schema.VotersRequest,
-        codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
-    ),
-    action_endpoint(
-        path="/v1/membership/addresses",
-        role=Role.ADMIN,
-        summary="Change the addresses of a voter or a learner. Leader only.",
-        handle=set_address,
-        request=schema.AddressRequest,
-        codes=_CHANGES,
-    ),
-    action_endpoint(
-        method="DELETE",
-        path="/v1/membership/{id}",
-        role=Role.ADMIN,
-        summary="Remove a voter or a learner. Leader only.",
-        handle=remove_member,
-        request=schema.Mutation,
-        codes=("empty_membership", *_CHANGES),
-    ),
-)

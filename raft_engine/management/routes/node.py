@@ -1,5 +1,5 @@
 """Routes that stop, start, wipe or restore the engine of this node, retire its directory, list and remove its retired data,
-or end its process.
+check its log, or end its process.
 """
 
 from __future__ import annotations
@@ -10,12 +10,21 @@ from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import log_id_of, metrics_of
-from raft_engine.management.endpoint import Call, Endpoint, acted, action_endpoint
+from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 
+routes: Final = Routes()
 
+
+@routes.action(
+    "POST /v1/node/stop-raft",
+    Role.ADMIN,
+    "Hand over leadership and stop the Raft engine; the endpoint stays up.",
+    request=schema.Mutation,
+    codes=("precondition_failed",),
+)
 async def stop_raft(call: Call) -> Reply:
     context = call.context
     async with context.lifecycle_lock:
@@ -26,6 +35,13 @@ async def stop_raft(call: Call) -> Reply:
     return acted(call, "stop_raft", {}, TriggerOutcome(running, context.node.raft is None, detail))
 
 
+@routes.action(
+    "POST /v1/node/start-raft",
+    Role.ADMIN,
+    "Start the Raft engine again.",
+    request=schema.Mutation,
+    codes=("precondition_failed", "storage_failed", "start_failed", "fatal"),
+)
 async def start_raft(call: Call) -> Reply:
     context = call.context
     async with context.lifecycle_lock:
@@ -36,6 +52,15 @@ async def start_raft(call: Call) -> Reply:
     return acted(call, "start_raft", {}, TriggerOutcome(stopped, context.node.raft is not None, detail))
 
 
+@routes.add(
+    "POST /v1/node/wipe",
+    Role.ADMIN,
+    "Retire log, snapshots and state machine and keep the vote. Only while the engine is stopped.",
+    request=schema.WipeRequest,
+    query=("forward",),
+    replies={200: schema.WipeReply},
+    codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+)
 async def wipe(call: Call) -> Reply:
     body: schema.WipeRequest = call.body
     context = call.context
@@ -51,6 +76,15 @@ async def wipe(call: Call) -> Reply:
         return json_reply(schema.WipeReply(await node.wipe(log_id_of(body.recover_until), body.reason)))
 
 
+@routes.add(
+    "POST /v1/node/restore",
+    Role.ADMIN,
+    "Undo a wipe, unless entries were acknowledged since. Only while the engine is stopped.",
+    request=schema.RestoreRequest,
+    query=("forward",),
+    replies={200: schema.RestoreReply},
+    codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+)
 async def restore(call: Call) -> Reply:
     body: schema.RestoreRequest = call.body
     context = call.context
@@ -61,6 +95,15 @@ async def restore(call: Call) -> Reply:
         return json_reply(schema.RestoreReply(await context.node.restore(body.retired)))
 
 
+@routes.add(
+    "POST /v1/node/retire",
+    Role.ADMIN,
+    "Retire the whole data directory, including the vote, and start empty with a new incarnation. Use it for an older copy.",
+    request=schema.RetireRequest,
+    query=("forward",),
+    replies={200: schema.ActionReply},
+    codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
+)
 async def retire(call: Call) -> Reply:
     """Retire the data directory. A repeated request finds another incarnation, and changes nothing."""
     body: schema.RetireRequest = call.body
@@ -77,17 +120,44 @@ async def retire(call: Call) -> Reply:
     return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
 
 
+@routes.add(
+    "GET /v1/check-log",
+    Role.OPERATE,
+    "Read the whole log from disk, and list what is damaged.",
+    replies={200: schema.LogCheck},
+)
+async def check_log(call: Call) -> Reply:
+    async with call.context.lifecycle_lock:  # one check at a time, and no wipe during it
+        return json_reply(schema.LogCheck(await call.context.node.check_log()))
+
+
+@routes.add(
+    "GET /v1/node/retired",
+    Role.MONITOR,
+    "The directories with retired data, oldest first.",
+    replies={200: schema.RetiredList},
+    codes=("storage_failed",),
+)
 async def list_retired(call: Call) -> Reply:
     return json_reply(schema.RetiredList(await _retired(call.context)))
 
 
+@routes.add(
+    "POST /v1/node/remove-retired",
+    Role.ADMIN,
+    "Delete retired data, unless it may be the only copy of a write or, without discard, an undo may need it.",
+    request=schema.RemoveRetiredRequest,
+    query=("forward",),
+    replies={200: schema.ActionReply},
+    codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+)
 async def remove_retired(call: Call) -> Reply:
     body: schema.RemoveRetiredRequest = call.body
     context = call.context
     async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         context.check_expectation(body.expect)
-        found = next((one for one in await _retired(context) if one.name == body.retired), None)
+        found = next((one for one in await _retired(context, discard=body.discard) if one.name == body.retired), None)
         if found is not None and found.kept is not None:
             raise ProblemError("would_lose", f"{found.name} is kept: {found.kept}")
         if found is not None:
@@ -96,7 +166,7 @@ async def remove_retired(call: Call) -> Reply:
     return acted(call, "remove_retired", {"retired": body.retired}, TriggerOutcome(found is not None, True, detail))
 
 
-async def _retired(context: Context) -> list[schema.RetiredBody]:
+async def _retired(context: Context, *, discard: bool = False) -> list[schema.RetiredBody]:
     found = await context.node.retired()
     metrics = metrics_of(context.node)
     needed = None
@@ -104,7 +174,10 @@ async def _retired(context: Context) -> list[schema.RetiredBody]:
         needed = "the node has not caught up, so its wipe may still be undone"
     elif metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
         needed = "the node is not a running member with a leader"
-    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or needed) for one in found]
+    return [
+        schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept if discard else one.kept or needed)
+        for one in found
+    ]
 
 
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
@@ -136,91 +209,16 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
         )
 
 
+@routes.add(
+    "POST /v1/shutdown",
+    Role.ADMIN,
+    "End the process.",
+    request=schema.Mutation,
+    query=("wait", "forward"),
+    replies={202: schema.ActionReply},
+    codes=("precondition_failed",),
+)
 async def shutdown(call: Call) -> Reply:
     call.context.check_expectation(call.body.expect)
     call.context.node.request_shutdown()
     return acted(call, "shutdown", {}, TriggerOutcome(True, False, "the process exits once the replies are sent"))
-
-
-NODE_ENDPOINTS: Final = (
-    action_endpoint(
-        path="/v1/node/stop-raft",
-        role=Role.ADMIN,
-        summary="Stop the Raft engine; the endpoint stays up.",
-        handle=stop_raft,
-        request=schema.Mutation,
-        codes=("precondition_failed",),
-    ),
-    action_endpoint(
-        path="/v1/node/start-raft",
-        role=Role.ADMIN,
-        summary="Start the Raft engine again.",
-        handle=start_raft,
-        request=schema.Mutation,
-        codes=("precondition_failed", "storage_failed", "start_failed", "fatal"),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/node/wipe",
-        role=Role.ADMIN,
-        summary="Retire log, snapshots and state machine and keep the vote. Only while the engine is stopped.",
-        handle=wipe,
-        request=schema.WipeRequest,
-        query=("forward",),
-        replies={200: schema.WipeReply},
-        codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/node/restore",
-        role=Role.ADMIN,
-        summary="Undo a wipe, unless entries were acknowledged since. Only while the engine is stopped.",
-        handle=restore,
-        request=schema.RestoreRequest,
-        query=("forward",),
-        replies={200: schema.RestoreReply},
-        codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/node/retire",
-        role=Role.ADMIN,
-        summary="Retire the whole data directory, including the vote, and start empty with a new incarnation. Use it for an older copy.",
-        handle=retire,
-        request=schema.RetireRequest,
-        query=("forward",),
-        replies={200: schema.ActionReply},
-        codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/node/retired",
-        role=Role.MONITOR,
-        summary="The directories with retired data, oldest first.",
-        handle=list_retired,
-        replies={200: schema.RetiredList},
-        codes=("storage_failed",),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/node/remove-retired",
-        role=Role.ADMIN,
-        summary="Delete retired data, unless an undo may need it or it may be the only copy of a write.",
-        handle=remove_retired,
-        request=schema.RemoveRetiredRequest,
-        query=("forward",),
-        replies={200: schema.ActionReply},
-        codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/shutdown",
-        role=Role.ADMIN,
-        summary="End the process.",
-        handle=shutdown,
-        request=schema.Mutation,
-        query=("wait", "forward"),
-        replies={202: schema.ActionReply},
-        codes=("precondition_failed",),
-    ),
-)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from raft_engine.management.admission import descriptors_max, open_descriptors
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.log_writer import log_writer
-from raft_engine.types.ids import NOBODY, Millis, NodeId
+from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.messages import (
     AppendRequest,
     AppendResponse,
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 Sample = tuple[Mapping[str, object], float]
 
 
-def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> str:
+def exposition(context: Context, counts: Counts) -> str:
     """Return all metrics as text."""
     node = context.node
     metrics = metrics_of(node)
@@ -75,14 +75,14 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     gauge("raft_boot_count", "Starts of this data directory.", node.boot_count)
     gauge("raft_voters", "Voters of the effective membership.", len(metrics.membership.membership.voter_ids()))
     gauge("raft_learners", "Learners of the effective membership.", len(metrics.membership.membership.learners))
-    gauge("raft_data_free_bytes", "Free space of the data directory's file system.", node.free_bytes())
+    gauge("raft_data_free_bytes", "Free space of the data directory's file system.", counts.free_bytes)
     gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
     gauge(
         "process_max_fds",
         "The limit of open files. Clients are refused before the node itself runs out of files.",
         descriptors_max(),
     )
-    _store(node.store, counts, backed_up_at, gauge)
+    _store(node.store, counts, gauge)
     gauge("raft_vote_term", "Term of the vote.", metrics.vote.term)
     gauge("raft_vote_for", "Id of the node that the vote was given to, or 0.", metrics.vote.node_id)
     gauge(
@@ -110,37 +110,7 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
             "Time since the leader had contact with a quorum.",
             metrics.last_quorum_acked_ms_ago / 1000,
         )
-    targets = [({"target": node_id}, target) for node_id, target in sorted((metrics.replication or {}).items())]
-    family(
-        "raft_replication_lag",
-        "gauge",
-        "Number of entries that the target lacks.",
-        [(which, target.lag) for which, target in targets],
-    )
-    family(
-        "raft_replication_matching_index",
-        "gauge",
-        "Index of the last entry that the target is known to have.",
-        [(which, target.matching.index) for which, target in targets],
-    )
-    family(
-        "raft_replication_state",
-        "gauge",
-        "1 for the current state of replication to the target.",
-        [({**which, "state": target.state.value}, 1) for which, target in targets],
-    )
-    family(
-        "raft_replication_ack_seconds_ago",
-        "gauge",
-        "Time since the target answered.",
-        [(which, _seconds(target.last_ack_ms_ago)) for which, target in targets if target.last_ack_ms_ago is not None],
-    )
-    family(
-        "raft_revert_armed",
-        "gauge",
-        "1 if the target may rejoin once with less data than it acknowledged.",
-        [(which, target.revert_armed_ms is not None) for which, target in targets],
-    )
+    _members(metrics, family)
     alarms = {(alarm.code, alarm.node or NOBODY) for alarm in (*node.alarms, *metrics.alarms)}
     family(
         "raft_alarm",
@@ -166,6 +136,28 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
         ],
     )
     return "\n".join(lines) + "\n"
+
+
+def _members(metrics: RaftMetrics, family: Callable[[str, str, str, Iterable[Sample]], None]) -> None:
+    """Add what a leader reports about the members."""
+
+    def gauges(name: str, text: str, values: Mapping[int, float]) -> None:
+        family(name, "gauge", text, [({"target": node}, value) for node, value in values.items()])
+
+    targets = sorted((metrics.replication or {}).items())
+    gauges("raft_replication_lag", "Number of entries that the target lacks.", {node: one.lag for node, one in targets})
+    matching: dict[int, float] = {node: one.matching.index for node, one in targets}
+    gauges("raft_replication_matching_index", "Index of the last entry that the target is known to have.", matching)
+    states = [({"target": node, "state": one.state.value}, 1) for node, one in targets]
+    family("raft_replication_state", "gauge", "1 for the current state of replication to the target.", states)
+    ages: dict[int, float] = {node: one.last_ack_ms_ago / 1000 for node, one in targets if one.last_ack_ms_ago is not None}
+    gauges("raft_replication_ack_seconds_ago", "Time since the target answered.", ages)
+    armed: dict[int, float] = {node: one.revert_armed_ms is not None for node, one in targets}
+    gauges("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
+    waits = {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()}
+    gauges("raft_member_waiting_seconds", "How long an entry has waited for the target, which may be the leader.", waits)
+    stalled = {node: node in metrics.stalled_members for node in waits}
+    gauges("raft_member_stalled", "1 if the leader finds that the target makes no progress.", stalled)
 
 
 def _service(metrics: RaftMetrics, compared: Comparison | None, gauge: Callable[[str, str, float], None]) -> None:
@@ -229,14 +221,12 @@ def _tls(
     )
 
 
-def _store(
-    store: KeyValueStore, counts: Counts, backed_up_at: float | None, gauge: Callable[[str, str, float], None]
-) -> None:
+def _store(store: KeyValueStore, counts: Counts, gauge: Callable[[str, str, float], None]) -> None:
     gauge("raft_kv_keys", "Keys in the store.", counts.keys)
     gauge("raft_kv_bytes", "Bytes of all keys and values.", counts.data_bytes)
     gauge("raft_kv_idempotency_keys", "Stored idempotency keys.", store.remembered_count)
     gauge("raft_kv_views", "Snapshots and digests that are being computed.", store.view_count)
-    if backed_up_at is not None:
+    if (backed_up_at := counts.backed_up_at) is not None:
         gauge("raft_backup_timestamp_seconds", "Unix time of the last recorded backup; missing without one.", backed_up_at)
 
 
@@ -266,6 +256,8 @@ def _counters(counters: Counters, family: Callable[[str, str, str, Iterable[Samp
 _EVENTS = (
     "campaign_started",
     "damage_ended",
+    "disk_stalled",
+    "stall_ended",
     "damage_found",
     "excluded",
     "leader_changed",
@@ -322,7 +314,3 @@ def _escaped(value: str) -> str:
 
 def _number(value: float) -> str:
     return str(int(value)) if value == int(value) else repr(value)
-
-
-def _seconds(millis: Millis | None) -> float:
-    return 0.0 if millis is None else millis / 1000

@@ -12,18 +12,34 @@ from raft_engine.common.token_lines import TokenLine, tag_of
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode
 
+routes: Final = Routes()
 
+
+@routes.add(
+    "GET /v1/settings",
+    Role.MONITOR,
+    "The settings in use, defaults included, and the names and roles of the clients. Secrets and hashes are left out.",
+    replies={200: schema.Settings},
+)
 async def settings(call: Call) -> Reply:
     node = call.context.node
     clients = [schema.ClientBody(str(one.role), one.name, one.host or None) for one in node.security.tokens]
     return json_reply(schema.Settings(node.node_id, dict(node.settings), clients))
 
 
+@routes.add(
+    "GET /v1/settings/compare",
+    Role.ADMIN,
+    "The settings in use, or 412 unless If-Match has the tag of the tokens file in use (docs/internals/formats.md).",
+    replies={200: schema.Settings},
+    codes=("precondition_failed",),
+    has_tag=True,
+)
 async def compare_tokens(call: Call) -> Reply:
     lines = [TokenLine(str(one.role), one.name, one.digest, one.host) for one in call.context.node.security.tokens]
     wanted = read_preconditions(call.fields)
@@ -32,31 +48,11 @@ async def compare_tokens(call: Call) -> Reply:
     return await settings(call)
 
 
-SETTINGS_ENDPOINTS: Final = (
-    Endpoint(
-        method="GET",
-        path="/v1/settings",
-        role=Role.MONITOR,
-        summary="The settings in use, defaults included, and the names and roles of the clients. Secrets and hashes are left out.",
-        handle=settings,
-        replies={200: schema.Settings},
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/settings/compare",
-        role=Role.ADMIN,
-        summary="The settings in use, or 412 unless If-Match has the tag of the tokens file in use (docs/internals/formats.md).",
-        handle=compare_tokens,
-        replies={200: schema.Settings},
-        codes=("precondition_failed",),
-        has_tag=True,
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/settings/may-write",
-        role=Role.WRITE,
-        summary="The settings in use, only for a client that may write. A dry run uses this to check its role.",
-        handle=settings,
-        replies={200: schema.Settings},
-    ),
+@routes.add(
+    "GET /v1/settings/may-write",
+    Role.WRITE,
+    "The settings in use, only for a client that may write. A dry run uses this to check its role.",
+    replies={200: schema.Settings},
 )
+async def may_write(call: Call) -> Reply:
+    return await settings(call)

@@ -8,21 +8,30 @@ from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import metrics_of, status_body
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import EVENT_STREAM, Reply, json_reply, parse_count, parse_text
 from raft_engine.management.routes.cluster_status import poll_members
 from raft_engine.management.routes.prometheus import exposition
-from raft_engine.management.store_reads import count_keys, last_backup
 from raft_engine.types.outcomes import RefusalCode
 
 HISTORY_LINES_MAX: Final = 10_000
 
+routes: Final = Routes()
 
+
+@routes.add("GET /livez", Role.OPEN, "The process is alive.", replies={200: schema.ProbeReply})
 async def livez(_call: Call) -> Reply:
     return json_reply(schema.ProbeReply("alive"))
 
 
+@routes.add(
+    "GET /readyz",
+    Role.OPEN,
+    "The node can serve requests and has caught up with the leader; otherwise 503 with the reason.",
+    replies={200: schema.ProbeReply},
+    codes=("not_ready",),
+)
 async def readyz(call: Call) -> Reply:
     reason = await call.context.readiness.why_not_ready()
     if reason is not None:
@@ -30,12 +39,22 @@ async def readyz(call: Call) -> Reply:
     return json_reply(schema.ProbeReply("ready"))
 
 
+@routes.add("GET /metrics", Role.MONITOR, "Metrics for Prometheus.", replies={200: "text/plain"})
 async def metrics_text(call: Call) -> Reply:
-    counts = await count_keys(call.context.node.store)
-    backed_up_at = await last_backup(call.context.node.store, call.context.node.cluster_id)
-    return Reply(200, exposition(call.context, counts, backed_up_at).encode(), b"text/plain; version=0.0.4; charset=utf-8")
+    node = call.context.node
+    counts = await node.counts.read(node.store, node.cluster_id)
+    return Reply(200, exposition(call.context, counts).encode(), b"text/plain; version=0.0.4; charset=utf-8")
 
 
+@routes.add(
+    "GET /v1/status",
+    Role.MONITOR,
+    "The status of this node. With since and wait, the reply follows when it changes; 304 if it does not.",
+    query=("since", "wait"),
+    default_wait_s=0.0,
+    replies={200: schema.Status, 304: ""},
+    has_tag=True,
+)
 async def status(call: Call) -> Reply:
     context = call.context
     since = _known_etag(call)
@@ -43,7 +62,7 @@ async def status(call: Call) -> Reply:
         await context.wait_for_change(since, call.wait_s)
     elif "wait" in call.query:
         raise malformed("the query parameter `wait` also needs `since`", "add since=ETAG, with the ETag of your last reply")
-    counts = await count_keys(context.node.store)
+    counts = await context.node.counts.read(context.node.store, context.node.cluster_id)
     etag = context.etag()
     headers = ((b"etag", b'"%s"' % etag.encode()),)
     if etag == since:
@@ -68,85 +87,39 @@ def _known_etag(call: Call) -> str | None:
     return "" if wanted.none_match(present.encode()) else present
 
 
+@routes.add(
+    "GET /v1/cluster",
+    Role.MONITOR,
+    "The status of every member, which this node fetches over the raft addresses, and the state of the quorum.",
+    replies={200: schema.Cluster},
+)
 async def cluster(call: Call) -> Reply:
     return json_reply(await poll_members(call.context.node))
 
 
+@routes.add(
+    "GET /v1/events",
+    Role.MONITOR,
+    "Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm. The first event is the status.",
+    replies={200: "text/event-stream"},
+)
 async def events(call: Call) -> Reply:
     last = call.fields.last_event_id
     stream = call.events.listen(None if last is None else parse_text(last, "Last-Event-ID"))
     return Reply(200, content_type=EVENT_STREAM, headers=((b"cache-control", b"no-cache"),), stream=stream)
 
 
+@routes.add(
+    "GET /v1/history",
+    Role.OPERATE,
+    "The last lines of the audit log, at most 10,000: elections, changes of members and operators' actions.",
+    query=("limit",),
+    replies={200: schema.History},
+    codes=("storage_failed",),
+)
 async def history(call: Call) -> Reply:
     limit = parse_count(call.query.get("limit", b"100"), "limit", 1, HISTORY_LINES_MAX)
     try:
         return json_reply(schema.History(*await call.context.node.audit.newest(limit)))
     except OSError as error:
         raise ProblemError("storage_failed", f"the audit log cannot be read: {error.strerror}") from error
-
-
-STATUS_ENDPOINTS: Final = (
-    Endpoint(
-        method="GET",
-        path="/livez",
-        role=Role.OPEN,
-        summary="The process is alive.",
-        handle=livez,
-        replies={200: schema.ProbeReply},
-    ),
-    Endpoint(
-        method="GET",
-        path="/readyz",
-        role=Role.OPEN,
-        summary="The node can serve requests and has caught up with the leader; otherwise 503 with the reason.",
-        handle=readyz,
-        replies={200: schema.ProbeReply},
-        codes=("not_ready",),
-    ),
-    Endpoint(
-        method="GET",
-        path="/metrics",
-        role=Role.MONITOR,
-        summary="Metrics for Prometheus.",
-        handle=metrics_text,
-        replies={200: "text/plain"},
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/status",
-        role=Role.MONITOR,
-        summary="The status of this node. With since and wait, the reply follows when it changes; 304 if it does not.",
-        handle=status,
-        query=("since", "wait"),
-        default_wait_s=0.0,
-        replies={200: schema.Status, 304: ""},
-        has_tag=True,
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/cluster",
-        role=Role.MONITOR,
-        summary="The status of every member, which this node fetches over the raft addresses, and the state of the quorum.",
-        handle=cluster,
-        replies={200: schema.Cluster},
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/events",
-        role=Role.MONITOR,
-        summary="Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm. The first event is the status.",
-        handle=events,
-        replies={200: "text/event-stream"},
-    ),
-    Endpoint(
-        method="GET",
-        path="/v1/history",
-        role=Role.OPERATE,
-        summary="The last lines of the audit log, at most 10,000: elections, changes of members and operators' actions.",
-        handle=history,
-        query=("limit",),
-        replies={200: schema.History},
-        codes=("storage_failed",),
-    ),
-)

@@ -11,30 +11,60 @@ import msgspec
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import address_of, runtime_config_body
-from raft_engine.management.endpoint import ANY_NODE, LEADER_ONLY, Call, acted, action_endpoint, check_address
+from raft_engine.management.endpoint import ANY_NODE, LEADER_ONLY, Call, Routes, acted, check_address
 from raft_engine.management.problems import malformed
 from raft_engine.management.request_response import Reply
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import TriggerOutcome
 
+routes: Final = Routes()
 
+
+@routes.action(
+    "POST /v1/trigger/elect",
+    Role.OPERATE,
+    "Campaign now.",
+    request=schema.ElectRequest,
+    codes=("not_voter", "election_lost", "pre_vote_refused", "transfer_in_progress", *ANY_NODE),
+)
 async def elect(call: Call) -> Reply:
     body: schema.ElectRequest = call.body
     outcome = await call.context.raft().trigger.elect(body.pre_vote, wait_s=call.wait_s, expect=call.expect)
     return acted(call, "elect", {"pre_vote": body.pre_vote}, outcome)
 
 
+@routes.action(
+    "POST /v1/trigger/heartbeat",
+    Role.OPERATE,
+    "Send a heartbeat to every member now; effective.acked_by lists the nodes that answered. Leader only.",
+    request=schema.Mutation,
+    codes=("no_quorum", "leadership_lost", "timed_out", *LEADER_ONLY),
+)
 async def heartbeat(call: Call) -> Reply:
     outcome = await call.context.raft().trigger.heartbeat(wait_s=call.wait_s, expect=call.expect)
     return acted(call, "heartbeat", {}, outcome)
 
 
+@routes.action(
+    "POST /v1/trigger/snapshot",
+    Role.OPERATE,
+    "Take a snapshot that covers everything applied now.",
+    request=schema.Mutation,
+    codes=("snapshot_deferred", *ANY_NODE),
+)
 async def snapshot(call: Call) -> Reply:
     outcome = await call.context.raft().trigger.snapshot(wait_s=call.wait_s, expect=call.expect)
     return acted(call, "snapshot", {}, outcome)
 
 
+@routes.action(
+    "POST /v1/trigger/purge-log",
+    Role.ADMIN,
+    "Purge log entries up to `upto`, inclusive, as far as the snapshot covers them; effective has upto and freed_bytes.",
+    request=schema.PurgeLogRequest,
+    codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
+)
 async def purge_log(call: Call) -> Reply:
     body: schema.PurgeLogRequest = call.body
     outcome = await call.context.raft().trigger.purge_log(
@@ -44,12 +74,37 @@ async def purge_log(call: Call) -> Reply:
     return acted(call, "purge_log", requested, outcome)
 
 
+@routes.action(
+    "POST /v1/trigger/transfer-leader",
+    Role.OPERATE,
+    "Transfer leadership to another voter. If the target does not take over, the leader continues. Leader only.",
+    request=schema.TransferLeaderRequest,
+    codes=(
+        "is_leader",
+        "not_voter",
+        "node_not_found",
+        "target_lagging",
+        "target_unreachable",
+        "target_refused",
+        "transfer_in_progress",
+        "transfer_timed_out",
+        "election_lost",
+        *LEADER_ONLY,
+    ),
+)
 async def transfer_leader(call: Call) -> Reply:
     body: schema.TransferLeaderRequest = call.body
     outcome = await call.context.raft().trigger.transfer_leader(NodeId(body.to), wait_s=call.wait_s, expect=call.expect)
     return acted(call, "transfer_leader", {"to": body.to}, outcome)
 
 
+@routes.action(
+    "POST /v1/trigger/allow-next-revert",
+    Role.ADMIN,
+    "Allow a member to return once with less data than it acknowledged, or withdraw the permission. Leader only.",
+    request=schema.AllowNextRevertRequest,
+    codes=("node_not_found", "is_leader", *LEADER_ONLY),
+)
 async def allow_next_revert(call: Call) -> Reply:
     body: schema.AllowNextRevertRequest = call.body
     outcome = await call.context.raft().trigger.allow_next_revert(
@@ -59,6 +114,20 @@ async def allow_next_revert(call: Call) -> Reply:
     return acted(call, "allow_next_revert", requested, outcome)
 
 
+@routes.action(
+    "POST /v1/init",
+    Role.ADMIN,
+    "Form the cluster with its initial members. With `abort`, discard a preparation that was never started.",
+    request=schema.InitRequest,
+    codes=(
+        "already_initialized",
+        "not_in_members",
+        "prepared_for_another",
+        "member_unreachable",
+        "precondition_failed",
+        "shutting_down",
+    ),
+)
 async def init(call: Call) -> Reply:
     body: schema.InitRequest = call.body
     context = call.context
@@ -79,6 +148,13 @@ async def init(call: Call) -> Reply:
     return acted(call, "init", requested, TriggerOutcome(True, led, detail, dict(requested)))
 
 
+@routes.action(
+    "PATCH /v1/runtime-config",
+    Role.ADMIN,
+    "Switch automatic elections, heartbeats or pre-vote on and off.",
+    request=schema.RuntimeConfigRequest,
+    codes=("precondition_failed", "raft_stopped", "shutting_down"),
+)
 async def runtime_config(call: Call) -> Reply:
     body: schema.RuntimeConfigRequest = call.body
     context = call.context
@@ -96,90 +172,3 @@ async def runtime_config(call: Call) -> Reply:
     seen = await context.wait_until(lambda metrics: metrics.runtime_flags == wanted, call.wait_s)
     effective: dict[str, object] = msgspec.structs.asdict(runtime_config_body(raft.metrics().runtime_flags))
     return acted(call, "runtime_config", requested, TriggerOutcome(wanted != before, seen, "", effective))
-
-
-TRIGGER_ENDPOINTS: Final = (
-    action_endpoint(
-        path="/v1/trigger/elect",
-        role=Role.OPERATE,
-        summary="Campaign now.",
-        handle=elect,
-        request=schema.ElectRequest,
-        codes=("not_voter", "election_lost", "pre_vote_refused", "transfer_in_progress", *ANY_NODE),
-    ),
-    action_endpoint(
-        path="/v1/trigger/heartbeat",
-        role=Role.OPERATE,
-        summary="Send a heartbeat to every member now; effective.acked_by lists the nodes that answered. Leader only.",
-        handle=heartbeat,
-        request=schema.Mutation,
-        codes=("no_quorum", "leadership_lost", "timed_out", *LEADER_ONLY),
-    ),
-    action_endpoint(
-        path="/v1/trigger/snapshot",
-        role=Role.OPERATE,
-        summary="Take a snapshot that covers everything applied now.",
-        handle=snapshot,
-        request=schema.Mutation,
-        codes=("snapshot_deferred", *ANY_NODE),
-    ),
-    action_endpoint(
-        path="/v1/trigger/purge-log",
-        role=Role.ADMIN,
-        summary="Purge log entries up to `upto`, inclusive, as far as the snapshot covers them; effective.upto is the result.",
-        handle=purge_log,
-        request=schema.PurgeLogRequest,
-        codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
-    ),
-    action_endpoint(
-        path="/v1/trigger/transfer-leader",
-        role=Role.OPERATE,
-        summary="Transfer leadership to another voter. If the target does not take over, the leader continues. Leader only.",
-        handle=transfer_leader,
-        request=schema.TransferLeaderRequest,
-        codes=(
-            "is_leader",
-            "not_voter",
-            "node_not_found",
-            "target_lagging",
-            "target_unreachable",
-            "target_refused",
-            "transfer_in_progress",
-            "transfer_timed_out",
-            "election_lost",
-            *LEADER_ONLY,
-        ),
-    ),
-    action_endpoint(
-        path="/v1/trigger/allow-next-revert",
-        role=Role.ADMIN,
-        summary="Allow a member to return once with less data than it acknowledged, or withdraw the permission. Leader only.",
-        handle=allow_next_revert,
-        request=schema.AllowNextRevertRequest,
-        codes=("node_not_found", "is_leader", *LEADER_ONLY),
-    ),
-    action_endpoint(
-        path="/v1/init",
-        role=Role.ADMIN,
-        summary="Form the cluster with its initial members. With `abort`, discard a preparation that was never started.",
-        handle=init,
-        request=schema.InitRequest,
-        codes=(
-            "already_initialized",
-            "not_in_members",
-            "prepared_for_another",
-            "member_unreachable",
-            "precondition_failed",
-            "shutting_down",
-        ),
-    ),
-    action_endpoint(
-        method="PATCH",
-        path="/v1/runtime-config",
-        role=Role.ADMIN,
-        summary="Switch automatic elections, heartbeats or pre-vote on and off.",
-        handle=runtime_config,
-        request=schema.RuntimeConfigRequest,
-        codes=("precondition_failed", "raft_stopped", "shutting_down"),
-    ),
-)
