@@ -2,6 +2,8 @@
 machines written as classes.
 """
 
+import sys
+
 from raft_engine.recipes.leading import while_leading
 from raft_engine.recipes.locks import LockBusy, LockLost
 from raft_engine.recipes.replicated import NotYetSupported, Replicated, command, query
@@ -23,3 +25,9 @@ __all__ = [
     "query",
     "while_leading",
 ]
+
+# Programs and stored names may use the paths that these modules had up to 0.4.0. The imports above
+# have loaded all of them.
+_RENAMED = {"hints": "annotations", "conforming": "coercion", "encoding": "plain", "conversion": "from_plain"}
+for _old in ("exact", "kinds", "fields", "names", *_RENAMED):
+    globals()[_old] = sys.modules[f"{__name__}.{_old}"] = sys.modules[f"{__name__}.values.{_RENAMED.get(_old, _old)}"]

@@ -3,6 +3,15 @@
 A member first reports the versions that it knows, in a form that all releases read. Once every
 member has reported version 4, each member announces its program. The first announcement begins
 version 4 of the state.
+
+That announcement sets the version of the id 0 to 4. These entries have the plain form, with the
+following arguments:
+
+- `-program`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
+  hexadecimal digits of its SHA-256; `first_values`, the msgpack `[[attribute, …], frames]`, whose
+  frames have the first values of those attributes that are unchanged.
+- `-time`: `since`, the index of the previous such entry; `passed_ms` since then; `ages` of leases in
+  ms, by the index of their last change.
 """
 
 from __future__ import annotations

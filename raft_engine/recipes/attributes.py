@@ -18,8 +18,8 @@ from types import CodeType, FunctionType, UnionType
 from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin, get_type_hints, is_typeddict
 
 from raft_engine.recipes.calls import Command, Method
-from raft_engine.recipes.hints import classes_in
-from raft_engine.recipes.kinds import KINDS, SCALARS, kind_of
+from raft_engine.recipes.values.annotations import classes_in
+from raft_engine.recipes.values.kinds import KINDS, SCALARS, kind_of
 from raft_engine.storage.interface import takes_data
 
 RESERVED: Final = frozenset(

@@ -19,10 +19,10 @@ import msgspec
 
 from raft_engine import errors
 from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
-from raft_engine.recipes.encoding import encode_in_order, is_too_deep, with_sorted_sets
-from raft_engine.recipes.exact import NESTING_MAX
-from raft_engine.recipes.kinds import SortedSet
 from raft_engine.recipes.styles import Awaited, P, R
+from raft_engine.recipes.values.exact import NESTING_MAX
+from raft_engine.recipes.values.kinds import SortedSet
+from raft_engine.recipes.values.plain import encode_in_order, is_too_deep, with_sorted_sets
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 

@@ -1,7 +1,26 @@
-"""Encodes and decodes calls and results (docs/internals/formats.md).
+"""Encodes and decodes calls and results.
 
 From version 4 on, arguments and results use the exact encoding of snapshots. The plain form of
 earlier versions is still read, and is written for members and clients that know only that form.
+
+The plain form is the msgpack array `[name, time in ms, {argument: value}]`. An entry with an
+empty name and the arguments `{node, version}` is a *report*, in which a node states a version that it
+supports. If the first argument is the node's id, the version is that of the application's commands. If
+it is the negated id, the version is that of the recipes' format.
+
+From version 2 on, a command is a numbered write of a session: `f1a75e5510a1d3c9`, then session, number
+and floor with 8 bytes each, then the command. The floor is the number below which the client has
+received every result. An entry that consists of only the first 8 bytes opens a session. Such entries,
+and the command `lock_queue`, are only written once every member has reported version 2.
+
+An exact call is `c1 04`, then the msgpack array `[name, [parameter, …], frames, time in ms, program id,
+wants plain, [attribute, …]]`. The frames have one value for each parameter. The member that receives
+the call sets the time and the id of its own program. If an older client sends a plain call, the
+receiving member converts it to an exact call and sets `wants plain`, so that the client gets its result
+in the plain form. The last item of the array lists the attributes that some other member lacks. The
+command sees the initial values of those attributes, and cannot change them. The command also cannot
+change an attribute that the receiving member's version of the class lacks. An exact result is `c1 04`,
+then frames with one value.
 """
 
 from __future__ import annotations
@@ -25,11 +44,21 @@ from raft_engine.recipes.calls import (
     encode_call,
     too_deep,
 )
-from raft_engine.recipes.conforming import Role, conformed
-from raft_engine.recipes.exact import NESTING_MAX, CannotKeep, Foreign, Purpose, Reader, Shape, Writer, frame_of, scalars_in
-from raft_engine.recipes.kinds import BUILT_IN, SCALARS
 from raft_engine.recipes.program import Check, Program, result_place
 from raft_engine.recipes.state import MARK, RECORDED, State
+from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.exact import (
+    NESTING_MAX,
+    CannotKeep,
+    Foreign,
+    Purpose,
+    Reader,
+    Shape,
+    Writer,
+    frame_of,
+    scalars_in,
+)
+from raft_engine.recipes.values.kinds import BUILT_IN, SCALARS
 from raft_engine.types.reply import Reply
 
 EXACT_MARK: Final = MARK + bytes([RECORDED])

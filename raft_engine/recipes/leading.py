@@ -47,7 +47,7 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
 
     Raises:
         Exception: Whatever `work` raises.
-        Fatal: The engine failed.
+        Fatal: The engine failed, and does not start again by itself.
         TypeError: `raft` is not an engine.
     """
     if isinstance(raft, SyncRaft):
@@ -69,7 +69,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
 
     async def watch_end(engine: ServiceRaft) -> None:
         try:
-            await engine.wait_closed()
+            await _wait_for_end(engine)
         finally:
             terms.put(None)
 
@@ -106,7 +106,7 @@ async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -
                 failed.set_exception(error)
 
     watch = raft.on_leader_change(start, _nothing)
-    over = asyncio.ensure_future(raft.wait_closed())
+    over = asyncio.ensure_future(_wait_for_end(raft))
     try:
         await asyncio.wait((failed, over), return_when=asyncio.FIRST_COMPLETED)
         if failed.done():
@@ -116,6 +116,15 @@ async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -
         over.cancel()
         failed.cancel()
         await watch.close()
+
+
+async def _wait_for_end(raft: Raft) -> None:
+    """Wait like `wait_closed`, but beyond the failures after which the node returns, and may lead again."""
+    await raft.wait_over()
+    while isinstance(raft, ServiceRaft) and not raft.is_closed:
+        await raft.wait_change(raft.version, 1)
+        await raft.wait_over()
+    await raft.wait_closed()
 
 
 def _nothing(_term: Term) -> None:

@@ -28,12 +28,12 @@ import msgspec
 
 from raft_engine.recipes.attributes import may_be_state, used_by_commands
 from raft_engine.recipes.calls import Method
-from raft_engine.recipes.conforming import MAPPINGS, SEQUENCES, is_abstract_collection
-from raft_engine.recipes.exact import Foreign, Shape
-from raft_engine.recipes.fields import DEFAULT, NEEDED, NO_DEFAULT, declared_fields, field_names
-from raft_engine.recipes.hints import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
-from raft_engine.recipes.kinds import ENUM, KINDS, OBJECT, SCALARS, STRUCT, Kind, is_record, kind_of
-from raft_engine.recipes.names import Names
+from raft_engine.recipes.values.annotations import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
+from raft_engine.recipes.values.coercion import MAPPINGS, SEQUENCES, is_abstract_collection
+from raft_engine.recipes.values.exact import Foreign, Shape
+from raft_engine.recipes.values.fields import DEFAULT, NEEDED, NO_DEFAULT, declared_fields, field_names
+from raft_engine.recipes.values.kinds import ENUM, KINDS, OBJECT, SCALARS, STRUCT, Kind, is_record, kind_of
+from raft_engine.recipes.values.names import Names
 
 Type = list[Any] | None
 """An annotation as data: None for any value, else the name of a class or one of the three signs

@@ -57,14 +57,14 @@ from raft_engine.recipes.calls import (
     query,
 )
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, Request, decode_any_call
-from raft_engine.recipes.conforming import Role, conformed
-from raft_engine.recipes.conversion import convert
-from raft_engine.recipes.encoding import encode, encode_in_order
-from raft_engine.recipes.kinds import SortedSet
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, State, detached
 from raft_engine.recipes.styles import styled
+from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.from_plain import convert
+from raft_engine.recipes.values.kinds import SortedSet
+from raft_engine.recipes.values.plain import encode, encode_in_order
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId

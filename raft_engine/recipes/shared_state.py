@@ -12,9 +12,9 @@ import msgspec
 
 from raft_engine.recipes.calls import recipe_command
 from raft_engine.recipes.codec import Request
-from raft_engine.recipes.encoding import encode_in_order
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.replicated import Replicated, command, query
+from raft_engine.recipes.values.plain import encode_in_order
 from raft_engine.recipes.waiting import Watch
 
 CLAIMS: Final = "\0claims/"

@@ -1,12 +1,59 @@
-"""The state of a `Replicated` object, and its snapshots (docs/internals/formats.md).
+"""The state of a `Replicated` object, and its snapshots.
 
 Besides the attributes, the state has the members' versions and programs, the sessions, and the ages
 of leases. A restore keeps attributes that this version of the class lacks, and fails if any other
-data would be lost.
+data would be lost. Only a snapshot that 0.3.0 could restore causes a warning instead.
 
 Versions 3 and 4 of a snapshot are exact. Version 2 sorts dicts and takes all types from the
 annotations. As long as a member may need version 2, a snapshot holds both forms, and digests are
 computed from the form of version 2.
+
+The sessions are the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
+session first. A stored result is the encoded return value, the name of the exception that was raised,
+or nil. For an exact call, the exception's name has the form `module:name`.
+
+**The state, versions 1 and 2**
+
+The state is a msgpack map of the class's attributes and `versions`, with all dicts and sets sorted.
+Once there are sessions, the map also has `-sessions`. Until version 3 begins, digests cover this map. A
+snapshot is this map with the additional key `-exact`, which holds the state in version 3 as an array of
+pieces. If the state cannot be represented as such a map, the snapshot has only the encoding of version
+3.
+
+**The state, version 3**
+
+A report of version 3 also has `members`. The cluster switches to version 3 as soon as all the members
+in such a report have reported version 3. In `versions`, the id 0 stands for the state itself instead of
+a node, and the switch sets its version to 3.
+
+A snapshot of version 2 stores dicts and sets sorted, so a node that has restored one may hold their
+items in a different order than other nodes. Therefore, a node that already has a snapshot reports
+version 2 for the id 0 before it first reports version 3. After such a report, every node re-encodes its
+attributes in version 2 and decodes them again at the switch to version 3. All nodes then have the same
+order.
+
+A snapshot is the bytes `c1 03`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
+array of tokens. For `-versions`, `-sessions` and each attribute, the tokens give three values: the
+name, the annotation as text, and the value. A digest covers the same frames, but with empty annotations
+and without the unannotated attributes.
+
+The claims of a queue are in `Shared.dicts`, under a NUL character, `claims/` and the queue's name. Each
+claim is stored as `token: [item, attempt, index of its last change, ttl_ms]`. A released claim is
+stored under the negated token.
+
+**The state, version 4**
+
+A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
+names that begin with `raft.`.
+
+- `-programs`: `encoded`: every program that was announced, by id; `of_members`: the id of each member's
+  program; `attributes`: the attributes whose initial value is settled.
+- `-leases`: `noted`: the index of the latest `-time`; `ages`; `waiters`: for each lock,
+  `process/ttl_ms` and the index of that lease's last change.
+
+In a digest, the fields of objects are sorted by name, and shapes omit their sixth item, the letters for
+the fields. A digest leaves out the results in the sessions, and the attributes that the node's class
+lacks.
 """
 
 from __future__ import annotations
@@ -29,14 +76,16 @@ from raft_engine.api.exactly_once import SessionTable
 from raft_engine.errors import NewerFormat
 from raft_engine.recipes import attributes
 from raft_engine.recipes.calls import Method
-from raft_engine.recipes.conforming import Role, conformed
-from raft_engine.recipes.conversion import convert, like
-from raft_engine.recipes.encoding import encode_in_order, encode_in_slices
-from raft_engine.recipes.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
-from raft_engine.recipes.kinds import SCALARS, SortedSet
 from raft_engine.recipes.leases import Leases, Recorded
-from raft_engine.recipes.names import Names
 from raft_engine.recipes.program import Program, Programs, describe
+from raft_engine.recipes.values.annotations import classes_in
+from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
+from raft_engine.recipes.values.fields import warn_once
+from raft_engine.recipes.values.from_plain import convert, like
+from raft_engine.recipes.values.kinds import KINDS, SCALARS, SortedSet, kind_of
+from raft_engine.recipes.values.names import Names
+from raft_engine.recipes.values.plain import encode_in_order, encode_in_slices
 
 SESSIONS_MAX: Final = 1000
 """Each process has one session. Beyond this number, the least recently used session is dropped."""
@@ -80,7 +129,8 @@ def _without_collections() -> Iterator[None]:
     collector visit the whole state, and no other thread could run meanwhile.
     """
     was_enabled = gc.isenabled()
-    gc.disable()
+    if was_enabled:  # otherwise another thread may be about to end its pause, and this one would never end
+        gc.disable()
     try:
         yield
     finally:
@@ -363,7 +413,7 @@ class State:
 
     def _read_back(self, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
         with _without_collections():
-            reader = Reader(writer.names, only_check=writer)
+            reader = Reader(writer.names, only_check=writer, is_old=writer.names is not self.names)
             for _ in reader.read(writer.frames):
                 if reader.foreign and not self._foreign:
                     raise ValueError(reader.foreign[0][1])
@@ -500,7 +550,7 @@ class State:
             old_names = {*re.findall(r"\w+", described), *(known.name or "" for known in reader.shapes)}
             return self.names.find(self.program.successor_of_shape(shape, name, old_names) or "")
 
-        reader = Reader(self._names_of(is_recorded=renames is None), renamed=renamed)
+        reader = Reader(self._names_of(is_recorded=renames is None), renamed=renamed, is_old=renames is not None)
         items, values, foreign = reader.read(chunks), {}, {}
         for name in items:
             described = next(items)
@@ -515,16 +565,33 @@ class State:
                     }
                     if later:
                         return self._read_values(chunks, programs, renames | later)
+                    value = self._without_lost_classes(name, value, reader)
                 values[name] = self._adapted(name, described, value, reader.foreign)
             elif name not in self._machine.raft_local:
                 foreign[name] = described, value
             reader.foreign.clear()
         return values, foreign
 
+    def _without_lost_classes(self, name: str, value: Any, reader: Reader) -> Any:
+        """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
+        data, which is converted to the classes that the annotation names.
+        """
+        lost = [problem for found, problem in reader.foreign if getattr(found.shape, "cls", None) is None]
+        has_class = name not in self._types or any(
+            cls not in KINDS and kind_of(cls) for cls in classes_in(self._types[name])
+        )
+        if not has_class or len(lost) < len(reader.foreign) or all(_is_function(found) for found, _ in reader.foreign):
+            return value
+        warn_once(self._machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
+        reader.foreign.clear()
+        names = self._names_of_version_3
+        value = next(Reader(names, is_lenient=True, is_old=True).read(_encoded(value, names)))
+        return self._adapted(name, _PLAIN, value, [])
+
     def _adapted(self, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
         """Return the value of an attribute that another version of the class may have written."""
         for found, problem in unknown:
-            if not (isinstance(found.shape, str) and found.shape.endswith("()")):
+            if not _is_function(found):
                 raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
         if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
             value.default_factory, unknown = getattr(self._first_value(name), "default_factory", None), []
@@ -562,6 +629,10 @@ def _encoded(value: object, names: Names) -> list[bytes]:
     writer = Writer(names)
     writer.write(value)
     return writer.finish()
+
+
+def _is_function(found: Foreign) -> bool:
+    return isinstance(found.shape, str) and found.shape.endswith("()")
 
 
 def _may_be_set(annotation: Any) -> bool:

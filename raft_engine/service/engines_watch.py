@@ -1,5 +1,5 @@
-"""The metrics of a node across all its engines. A new engine starts when the cluster forms, and
-after a stop by an operator.
+"""The metrics of a node across all its engines. A new engine starts when the cluster forms,
+after a stop by an operator, and after a failure that may pass.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class EnginesWatch:
         return metrics
 
     def _is_between(self, metrics: RaftMetrics) -> bool:
-        return metrics.state is ServerState.SHUTDOWN and not (metrics.fatal or self._is_closed or self.failure())
+        return metrics.state is ServerState.SHUTDOWN and not (self._is_closed or self.failure())
 
     async def wait_change(self, version: int, timeout_s: float) -> RaftMetrics:
         if not self._home.is_current:
@@ -85,6 +85,6 @@ class EnginesWatch:
         return self.current()
 
     async def wait_over(self) -> None:
-        """Return when the last engine has stopped, because the node was closed or the engine failed."""
-        while self.current().state is not ServerState.SHUTDOWN:
+        """Return when the node was closed or an engine has failed."""
+        while (seen := self.current()).state is not ServerState.SHUTDOWN and not seen.fatal:
             await self.wait_change(self.version, 3600)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.pending_write import timed_out
@@ -44,30 +45,19 @@ class _Attempt:
     trouble: RaftError | None = None
 
 
+@dataclass(eq=False, repr=False)
 class Forwarder:
     """Forwards the writes of one node. It is used on that node's event loop."""
 
-    def __init__(
-        self,
-        raft: Raft,
-        cluster: Callable[[], tuple[str, str]],
-        results: LocalResults,
-        tls: NodeTls,
-        *,
-        is_closed: Callable[[], bool],
-        no_leader: Callable[[str], RaftError],
-    ) -> None:
-        """Create the forwarder.
+    raft: Raft
+    cluster: Callable[[], tuple[str, str]]
+    """Returns the name and id of the cluster."""
+    results: LocalResults
+    tls: NodeTls
+    is_closed: Callable[[], bool]
+    no_leader: Callable[[str], RaftError]
 
-        Args:
-            cluster: Returns the name and id of the cluster.
-        """
-        self._raft = raft
-        self._is_closed = is_closed
-        self._no_leader = no_leader
-        self._cluster = cluster
-        self._results = results
-        self._tls = tls
+    def __post_init__(self) -> None:
         self._connection: ForwardingConnection | None = None
         self._connecting = asyncio.Lock()
 
@@ -84,12 +74,12 @@ class Forwarder:
             Fatal: The engine has stopped.
         """
         attempt = _Attempt()
-        number = self._results.begin(outline_of(self._raft).applied.index)
+        number = self.results.begin(outline_of(self.raft).applied.index)
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._write(data, attempt)
         except TimeoutError as error:
-            cause = self._raft.why_not_committed()
+            cause = self.raft.why_not_committed()
             if attempt.is_sent:
                 raise OutcomeUnknown(timed_out(timeout_s, cause)) from error
             if isinstance(attempt.trouble, Overloaded):
@@ -97,24 +87,24 @@ class Forwarder:
             if isinstance(attempt.trouble, TransportError):
                 cause = cause or str(attempt.trouble)
             because = f": {cause}" if cause else ""
-            raise self._no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
+            raise self.no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
         finally:
-            self._results.end(number)
+            self.results.end(number)
 
     async def _write(self, data: bytes, attempt: _Attempt) -> WriteOutcome:
         while True:
             try:
-                seen = outline_of(self._raft)
-                if seen.leader in {None, self._raft.node_id}:
+                seen = outline_of(self.raft)
+                if seen.leader in {None, self.raft.node_id}:
                     attempt.is_sent = True
-                    return await Raft.client_write(self._raft, data, timeout_s=None)
+                    return await Raft.client_write(self.raft, data, timeout_s=None)
                 check_in_service(seen)  # the result would come from this node's state machine
                 return await self._pass_on(_address_of_leader(seen), data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
                 attempt.is_sent, attempt.trouble = False, error
-                if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self._is_closed()):
+                if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self.is_closed()):
                     raise
-            await self._raft.wait_change(self._raft.version, RETRY_S)
+            await self.raft.wait_change(self.raft.version, RETRY_S)
 
     async def _pass_on(self, address: str, data: bytes, attempt: _Attempt) -> WriteOutcome:
         """Forward a write to the leader.
@@ -127,13 +117,13 @@ class Forwarder:
         reply = await connection.write(data)
         if reply.log_id is None:
             raise _error(reply)
-        result = await self._results.of(reply.log_id.index)
+        result = await self.results.of(reply.log_id.index)
         if result is UNKNOWN:
             detail = (
                 f"the write is committed as {reply.log_id}, but this node installed a snapshot and does not know its result"
             )
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail))
-        if why := outline_of(self._raft).out_of_service:
+        if why := outline_of(self.raft).out_of_service:
             raise OutcomeUnknown(
                 Refusal(RefusalCode.OUTCOME_UNKNOWN, f"the write is committed as {reply.log_id}, but {why}")
             )
@@ -149,8 +139,8 @@ class Forwarder:
             else:
                 self.close()
             self._connection = None
-            connection = ForwardingConnection(address, self._tls)
-            await connection.open(*self._cluster())
+            connection = ForwardingConnection(address, self.tls)
+            await connection.open(*self.cluster())
             self._connection = connection
             return connection
 
@@ -165,15 +155,15 @@ class Forwarder:
         deadline = now() + timeout_s
         while True:
             try:
-                await self._raft.read_index(timeout_s=max(0.0, deadline - now()))
+                await self.raft.read_index(timeout_s=max(0.0, deadline - now()))
             except NotAdmitted:
                 raise
             except (ForwardToLeader, Overloaded, Stopped) as error:
-                if now() + RETRY_S >= deadline or (isinstance(error, Stopped) and self._is_closed()):
+                if now() + RETRY_S >= deadline or (isinstance(error, Stopped) and self.is_closed()):
                     raise
             else:
                 return
-            await self._raft.wait_change(self._raft.version, RETRY_S)
+            await self.raft.wait_change(self.raft.version, RETRY_S)
 
 
 def _address_of_leader(seen: Outline | RaftMetrics) -> str:

@@ -88,7 +88,7 @@ class ServiceRaft(Raft):
 
     @property
     def is_closed(self) -> bool:
-        """Whether the node was shut down or its engine failed. In both cases no other engine will start."""
+        """Whether the node was shut down or its engine failed, and no other engine will start."""
         return self._engines.current().state is ServerState.SHUTDOWN
 
     @property
@@ -249,9 +249,12 @@ class ServiceRaft(Raft):
         """Wait until the node is shut down. A temporary stop by an operator does not count.
 
         Raises:
-            Fatal: The engine failed, or could not be started again.
+            Fatal: The engine failed, or could not be started again. After a `StorageFailed` with
+                `may_pass`, the node returns by itself unless you shut it down.
         """
         await super().wait_closed()
+        while not self.is_closed:  # the node has returned before this caller saw the failure
+            await super().wait_closed()
         failure = self._engines.failure()
         if failure:
             raise Fatal(failure)
@@ -275,9 +278,6 @@ class ServiceRaft(Raft):
         await asyncio.shield(self._ending)
 
     async def _end(self) -> None:
-        if self.is_leader:
-            with contextlib.suppress(RaftError):  # if the transfer fails, the other nodes elect a leader
-                await self.trigger.transfer_leader(wait_s=self.config.election_timeout_max_ms / 1000)
         await self._close()
         self.mark_closed()
 

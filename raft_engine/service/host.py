@@ -17,9 +17,9 @@ from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
-from raft_engine.service.program import program_of
+from raft_engine.service.program import machine_kind, program_of
 from raft_engine.service.query_watch import QueryWatch
-from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
+from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
@@ -30,12 +30,16 @@ if TYPE_CHECKING:
 
 _EXCLUDING: Final = frozenset({"not_admitted", "not_added", "data_elsewhere"})
 """The alarms of a node that stays outside every cluster until an operator acts."""
-_SUPERSEDED_HINT: Final = Hint(
-    "its data is kept",
-    "to bring this machine into that cluster, stop the node, move its directory away, start it with an empty one",
-    run("then", "raftctl member add ID=RAFT,URL"),
-)
-"""The usual hint needs a node.toml, which an embedded node does not have."""
+_HINTS: Final = {
+    "superseded": Hint(
+        "its data is kept",
+        "to bring this machine into that cluster, stop the node, move its directory away, start it with an empty one",
+        run("then", "raftctl member add ID=RAFT,URL"),
+    ),
+    "tls_not_required": 'pass "mode": "require" in tls= on every node, and restart the nodes one at a time',
+    "expired_accepted": "renew the expired certificates, remove accept_expired from tls=, and restart the node",
+}
+"""The usual hints of these alarms need a node.toml, or a SIGHUP, which would end an application."""
 
 
 class ApplicationHost(Host):
@@ -53,6 +57,7 @@ class ApplicationHost(Host):
         """
         self.forwarded = self._take_forwarded
         self._source = state_machine
+        self.is_renewed = not is_object(state_machine)
         self._is_open = is_open
         self._home = Home()
         self._results = LocalResults()
@@ -73,7 +78,7 @@ class ApplicationHost(Host):
 
     @property
     def state_kind(self) -> StateKind:
-        return state_kind_of((self._machine or self.open_state_machine()).inner)
+        return state_kind_of((self._machine or self._maker.make()).inner)
 
     @property
     def application(self) -> Application | None:
@@ -99,6 +104,7 @@ class ApplicationHost(Host):
 
     def open_state_machine(self) -> ServiceMachine:
         self._machine = self._maker.make()
+        self.node.member.kind.admit(machine_kind(self._machine.inner))
         self.node.store, self.program = self._machine.keys, program_of(self._machine.inner)
         return self._machine
 
@@ -114,7 +120,7 @@ class ApplicationHost(Host):
 
     def _new_handle(self, first: Raft) -> ServiceRaft:
         node = self.node
-        handle = ServiceRaft(first, self._end_node, self._management_app, lambda: node.member.failure, self.exclusion)
+        handle = ServiceRaft(first, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
         handle.queries = QueryWatch(handle, lambda function: handle.look(function), self._results)  # noqa: PLW0108 (each engine has its own)
         handle.forwarder = Forwarder(
             handle,
@@ -142,9 +148,7 @@ class ApplicationHost(Host):
         return next((alarm for alarm in self.node.member.alarms if alarm.code in _EXCLUDING), None)
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        known = [
-            Alarm(one.code, one.detail, _SUPERSEDED_HINT, one.node) if one.code == "superseded" else one for one in of_node
-        ]
+        known = [Alarm(one.code, one.detail, _HINTS[one.code], one.node) if one.code in _HINTS else one for one in of_node]
         if self._handle is not None:
             known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
         return tuple(known)

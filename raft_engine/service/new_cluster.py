@@ -18,7 +18,7 @@ from typing import cast
 from raft_engine.api.backup import kind_of
 from raft_engine.errors import ConfigError
 from raft_engine.kv.operator_keys import MARK
-from raft_engine.kv.stream import as_of
+from raft_engine.kv.stream import as_of, begins_stream
 from raft_engine.lifecycle.joining import refuse_second_cluster
 from raft_engine.lifecycle.new_cluster import (
     Site,
@@ -30,6 +30,7 @@ from raft_engine.lifecycle.new_cluster import (
     locked,
     opened,
 )
+from raft_engine.service.program import machine_kind
 from raft_engine.service.state_machine import MachineMaker, MachineSource, is_object
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
@@ -103,17 +104,20 @@ def state_kind_of(state_machine: MachineSource) -> StateKind:
     """Describe an application's state machine for a new cluster. In its snapshots, raftctl's keys
     come before the application's state.
     """
-    if is_object(state_machine):
-        name = kind_of(cast("StateMachine", state_machine))
-    else:
-        with TemporaryDirectory() as empty:
-            name = kind_of(MachineMaker(state_machine, Path(empty)).make())
-    return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of)
+    with TemporaryDirectory() as empty:
+        is_made = is_object(state_machine)
+        machine = cast("StateMachine", state_machine) if is_made else MachineMaker(state_machine, Path(empty)).make().inner
+        name, kind = kind_of(machine), machine_kind(machine)
+    return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind)
 
 
 def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a snapshot with another last entry in raftctl's keys, and in a store that the application runs."""
     rest = iter(chunks)
     first = next(rest, None)
+    if first is not None and first.startswith(MARK):
+        yield MARK + b"".join(as_of(last, [first[len(MARK) :]]))
+        first = next(rest, None)
     if first is not None:
-        yield MARK + b"".join(as_of(last, [first[len(MARK) :]])) if first.startswith(MARK) else first
+        yield from as_of(last, [first]) if begins_stream(first) else [first]
     yield from rest

@@ -8,10 +8,11 @@ import asyncio
 import functools
 import logging
 from collections.abc import Collection, Mapping
+from itertools import takewhile
 from pathlib import Path
 
 from raft_engine.config import Config
-from raft_engine.errors import WrongDirectory
+from raft_engine.errors import Damaged, WrongDirectory
 from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.server.node import Node
 from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
@@ -20,6 +21,8 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.host import ApplicationHost
 from raft_engine.service.settings import Arguments, node_config_of
 from raft_engine.service.state_machine import MachineSource, is_object
+from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, SERVE_STOPPED, for_node, with_hint
+from raft_engine.types.hints import Hint, steps_of
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 
@@ -79,8 +82,7 @@ async def open_raft(
         wait_s: How long the first start waits for the other members. None waits until all of them
             run. In either case, the cluster forms as soon as all members run.
         scrub_interval_s: The longest time between two comparisons of this node's state with the
-            states of the other nodes. 0 switches the comparisons off. Use 0 if equal states can
-            give different snapshots.
+            states of the other nodes. 0 switches the comparisons off.
 
     Returns:
         The running node. Its `shutdown` closes everything.
@@ -124,7 +126,14 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     config = node_config_of(given)
     members = config.bootstrap or {}
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
-    node = await Node.open(config, host)
+    try:
+        node = await Node.open(config, host)
+    except Damaged as error:  # an application cannot start with its engine stopped
+        steps = steps_of(error.hint)
+        if all(step.command != tuple(SERVE_STOPPED.split()) for step in steps):
+            raise
+        hint = Hint(*takewhile(lambda step: not step.command, steps), NEW_INCARNATION_HINT)
+        raise with_hint(error, for_node(hint, config.node_id)) from error
     try:
         await _wait_for_cluster(node, members, wait_s)
         why = host.exclusion()

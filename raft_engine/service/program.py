@@ -1,29 +1,60 @@
-"""Names the version of an application's state machine, so that only equal versions are compared."""
+"""Names the kind and the version of an application's state machine, which nodes compare."""
 
 from __future__ import annotations
 
 import functools
+import gc
 import hashlib
 import inspect
 from pathlib import Path
+from types import FunctionType, ModuleType
 
+from raft_engine.api.backup import kind_of
 from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.service.state_machine import ServedMachine
-from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.interface import DurableStateMachine, StateMachine, SuppliesDigest
+from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.machine_kind import MachineKind
+
+_SEARCHED_MAX = 1000
+"""The number of a state machine's nearest objects among which a wrapped store is looked for."""
+
+
+def machine_kind(machine: StateMachine) -> MachineKind:
+    """Return whether a state machine is the key-value store, is built on it, or has nothing to do with it."""
+    if type(machine) in {MemoryStore, DiskStore}:
+        return MachineKind.KEY_VALUE
+    if isinstance(machine, ServedMachine):
+        return MachineKind.REPLICATED
+    has_files = machine.applied() != BEFORE_LOG or isinstance(machine, DurableStateMachine)
+    # The search comes second, as a wrapper may open its store at the first use.
+    parts: list[object] = [machine]
+    for part in parts:
+        if not issubclass(type(part), type | ModuleType | FunctionType):  # these lead to the whole program
+            parts.extend(gc.get_referents(part)[: _SEARCHED_MAX - len(parts)])
+    has_store = kind_of(machine) == STATE_MACHINE or any(KeyValueStore in type(part).__mro__ for part in parts)
+    return MachineKind.BUILT_ON_STORE if has_store else MachineKind.ON_DISK if has_files else MachineKind.IN_MEMORY
 
 
 def program_of(machine: StateMachine) -> str:
     """Return a name that changes with the state machine's version.
 
     A replicated class names its own version. For any other state machine, the name is derived from
-    the source files of its class and base classes.
+    the source files of its class and base classes, and says what the digests cover
+    (`common/programs.py`). That ending also keeps a member of 0.4.0 from comparing its snapshot
+    with this node's, and leaving service over the difference.
     """
     if isinstance(machine, ServedMachine):
         return machine.raft_program()
     if isinstance(machine, ExactlyOnce):
         return program_of(machine.inner)
     sources = b"".join(_hash_of_source(kind) for kind in type(machine).__mro__)
-    return f"{type(machine).__name__}/{hashlib.sha256(sources).hexdigest()[:12]}"
+    covered = "digest" if isinstance(machine, SuppliesDigest) else "snapshot"
+    return f"{type(machine).__name__}/{hashlib.sha256(sources).hexdigest()[:12]}/{covered}"
 
 
 @functools.cache

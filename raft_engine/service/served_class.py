@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 import pkgutil
 import sys
-from pathlib import Path
 from typing import Final
 
-from raft_engine.errors import ConfigError, WrongDirectory
+from raft_engine.errors import ConfigError
 from raft_engine.service.host import ApplicationHost
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineSource, ServiceMachine
-from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import CLASS_FILE
 from raft_engine.storage.directory.new_cluster import StateKind
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, disk_errors
 from raft_engine.types.metrics import Alarm
 
 SHARED: Final = "raft_engine.recipes:Shared"
@@ -56,28 +55,6 @@ def state_kind_named(name: str) -> StateKind:
         raise ConfigError(f"--state-machine {name} cannot be used: {error}") from error
 
 
-def check_same_kind(data_dir: Path, name: str | None) -> None:
-    """Refuse to serve an application's log as a key-value store, or the reverse.
-
-    Args:
-        name: The value of --state-machine.
-
-    Raises:
-        WrongDirectory: The directory holds the other kind of data.
-    """
-    directory = data_dir / STATE_MACHINE_DIRECTORY
-    try:
-        served = (directory / CLASS_FILE).read_text("utf-8", "replace").strip()
-    except OSError:
-        served = None
-    if name is None and served is not None:
-        hint = f"add --state-machine {served}"
-        raise WrongDirectory("this directory has the data of an application's class", path=str(data_dir), hint=hint)
-    if name is not None and served is None and any(directory.glob("state-*.db")):
-        hint = "leave out --state-machine; a cluster for the class needs directories of its own"
-        raise WrongDirectory("this directory has the data of the key-value store", path=str(data_dir), hint=hint)
-
-
 class ServedHost(ApplicationHost):
     """Runs a class that is named on the command line, in a node that node.toml configures."""
 
@@ -95,7 +72,8 @@ class ServedHost(ApplicationHost):
             machine = super().open_state_machine()
         except TypeError as error:  # the class is refused, or needs arguments
             raise ConfigError(f"--state-machine {self._name} cannot be used: {error}") from error
-        Files().replace(self.node.data_dir.state_machine_path / CLASS_FILE, f"{self._name}\n".encode())
+        with disk_errors("saving the name of the class", self.node.data_dir.path):
+            Files().replace(self.node.data_dir.state_machine_path / CLASS_FILE, f"{self._name}\n".encode())
         return machine
 
     async def _end_node(self) -> None:

@@ -20,14 +20,15 @@ from threading import Lock, get_ident
 from time import monotonic
 from typing import Any, Generic, TypeVar
 
+from raft_engine.api.exactly_once import ExactlyOnce
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
 from raft_engine.management.control import Application
 from raft_engine.service.local_results import LocalResults
 from raft_engine.storage.directory.data_dir import KEYS_FILE
-from raft_engine.storage.files import Files
-from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine
+from raft_engine.storage.files import Files, disk_errors
+from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine, SuppliesDigest
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -173,8 +174,8 @@ class ServiceMachine:
         takes_long = self._served is not None and (
             self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
         )
-        if takes_long or self._turn.locked() or self._gate.locked() or any(entries[at].data == MARK_DATA for at in ours):
-            self._leave_loop()
+        if takes_long or self._turn.locked() or self._gate.locked() or ours:
+            self._leave_loop()  # an entry of raftctl takes a digest, or may write the file of the keys
         start = 0
         for at in ours:
             entry = entries[at]
@@ -246,7 +247,8 @@ class ServiceMachine:
 
     def _save_keys(self) -> None:
         if isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG:
-            Files().replace(self._keys_file, self.keys.to_bytes())
+            with disk_errors("saving the keys of raftctl", self._keys_file):
+                Files().replace(self._keys_file, self.keys.to_bytes())
 
     def _mark_digest(self, log_id: LogId) -> None:
         try:
@@ -262,7 +264,7 @@ class ServiceMachine:
     def _take_content(self) -> tuple[LogId, Iterator[bytes]]:
         """Return the application's state, and the last entry that the state includes."""
         with self._gate:
-            return self._inner_applied, self.inner.snapshot() if self._served is None else self._served.raft_content()
+            return self._inner_applied, _compared(self.inner)
 
     def snapshot(self) -> Iterator[bytes]:
         self._leave_loop()
@@ -302,6 +304,16 @@ class DurableServiceMachine(ServiceMachine, DurableStateMachine):
     def make_durable(self) -> int:
         assert isinstance(self.inner, DurableStateMachine)
         return self.inner.make_durable()
+
+
+def _compared(machine: StateMachine) -> Iterator[bytes]:
+    """Return the bytes that the nodes compare. A supplied digest leaves out the sessions of
+    `ExactlyOnce`, because equal results may have different encodings.
+    """
+    if isinstance(machine, ServedMachine):
+        return machine.raft_content()
+    own = machine.inner if isinstance(machine, ExactlyOnce) else machine
+    return iter([own.digest()]) if isinstance(own, SuppliesDigest) else machine.snapshot()
 
 
 def _joined(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Arguments and results arrive as they were sent: raft_engine/recipes/codec.py, conforming.py."""
+"""Arguments and results arrive as they were sent: raft_engine/recipes/codec.py, values/coercion.py."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ import pytest
 
 from raft_engine import AsyncShared, Awaited, Claim, NotAllowed, Rejected, Replicated, Shared, command, query
 from raft_engine.api.backup import kind_of
-from raft_engine.recipes import exact
 from raft_engine.recipes.codec import ExactCall, Request
+from raft_engine.recipes.values import exact
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, check_replicated, check_upgrade, in_memory
 from tests.messages import mentions
@@ -265,6 +265,7 @@ def test_a_member_checks_the_types_of_a_client_with_another_class():
         cluster.client(echo_class(dict[str, list[str]])).echo({"a": ["1"]})
 
 
+@pytest.mark.slow
 def test_a_corrupted_call_is_refused_or_applied_by_all():
     cls, chance = echo_class(list[Ticket | Taken | Vat | Point | Fee | dict[str, Any]]), random.Random(1)
     cluster, refused = MemoryCluster({1: cls}), 0

@@ -22,7 +22,7 @@ from raft_engine import BEFORE_LOG, Refused, Rejected
 from raft_engine.errors import Damaged
 from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, query
 from raft_engine.recipes.admission import entry_for
-from raft_engine.recipes.exact import NESTING_MAX
+from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.testing.replicated import check_replicated
 from tests.recipes.nodes import Node
 from tests.service.services import Services
@@ -91,6 +91,7 @@ class Shop(Replicated):
         return [order for order in self.orders if not order.paid]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Shop, Shared])
 def test_ordinary_classes_pass_the_check(cls):
     check_replicated(cls, runs=2, calls=60)
@@ -229,6 +230,7 @@ async def raft(started):
     return services.rafts[1]
 
 
+@pytest.mark.slow
 async def test_no_reference_into_the_state_escapes(raft):
     shared = raft.state_machine
     carts = shared.dict("carts")
@@ -242,6 +244,7 @@ async def test_no_reference_into_the_state_escapes(raft):
     assert {"carts": {"a": ["tea"]}} == shared.dicts
 
 
+@pytest.mark.slow
 async def test_keys_and_values_are_converted_alike_for_reads_and_writes(raft):
     values, missing = raft.state_machine.dict(UUID(int=1)), object()
     await values.set(UUID(int=2), {"b": (1,), "a": float("inf")})
@@ -254,6 +257,7 @@ async def test_keys_and_values_are_converted_alike_for_reads_and_writes(raft):
             await call
 
 
+@pytest.mark.slow
 async def test_nesting_is_limited_before_the_log(raft):
     values = raft.state_machine.dict("values")
     deepest = json.loads("[" * NESTING_MAX + "]" * NESTING_MAX)
@@ -267,6 +271,7 @@ async def test_nesting_is_limited_before_the_log(raft):
             await values.set("deep", deeper)
 
 
+@pytest.mark.slow
 async def test_names_go_when_they_are_empty_or_deleted(raft):
     shared = raft.state_machine
     for name in ("emptied", "deleted"):
@@ -285,6 +290,7 @@ def test_deleting_waits_for_every_member():
         entry_for(node.machine.raft_codec, Shared.encode("_delete_name", {"kind": "sets", "name": "a"}, now_ms=1), [1, 2], 1)
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_fails_is_an_alarm_until_one_succeeds(raft):
     await raft.state_machine.counter("hits").add()
     raft.state_machine.dicts["bad"] = {"a": threading.Lock()}
@@ -339,6 +345,7 @@ class OwnNames:
     def restore(self, chunks, last_log_id): ...
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [OwnNames, OwnNames()], ids=["class", "object"])
 async def test_a_state_machine_may_use_the_names_of_hooks(tmp_path, machine):
     services = Services(tmp_path, 1)

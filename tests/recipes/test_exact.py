@@ -1,4 +1,4 @@
-"""A restored state cannot be told from the original: raft_engine/recipes/exact.py, kinds.py."""
+"""A restored state cannot be told from the original: raft_engine/recipes/values/exact.py, kinds.py."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ import msgspec
 import pytest
 
 from raft_engine.errors import Damaged, NewerFormat
-from raft_engine.recipes import Replicated, command, exact
+from raft_engine.recipes import Replicated, command
 from raft_engine.recipes.calls import Failure
+from raft_engine.recipes.values import exact
 from tests.core.builder import at
 from tests.recipes.nodes import Node
 
@@ -154,8 +155,8 @@ def drawn_class(chance):
     return type("Drawn", (Replicated,), {**members, "change": command(change), "__init__": init}), names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
-@pytest.mark.sampled(8)
 def test_a_node_that_restarts_equals_one_that_never_did(seed, monkeypatch):
     chance = random.Random(seed)
     monkeypatch.setattr(exact, "SLICE", chance.choice([4, 1000]))
@@ -183,6 +184,7 @@ def box_with(value):
     return node
 
 
+@pytest.mark.slow
 def test_nesting_has_no_limit():
     value = None
     for _ in range(5000):
@@ -193,6 +195,7 @@ def test_nesting_has_no_limit():
     assert 5000 == depth
 
 
+@pytest.mark.slow
 def test_a_large_container_at_any_depth_is_encoded_in_small_frames():
     value = {"one": [{str(number): number for number in range(30_000)}, set(range(30_000)), ["x" * 9999] * 999]}
     node = box_with(value)
@@ -230,6 +233,7 @@ def test_a_snapshot_cannot_name_a_class_that_the_application_does_not_use():
         Box().restore([b"\xc1\x03", len(frame).to_bytes(4, "big"), frame], at(1, 1))
 
 
+@pytest.mark.slow
 def test_a_corrupted_snapshot_is_refused_or_read():
     chance = random.Random(1)
     data = b"".join(box_with([draw(chance, 2, []) for _ in range(9)]).machine.snapshot())

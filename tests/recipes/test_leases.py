@@ -76,6 +76,7 @@ def test_a_delay_and_a_lock_outlast_restarts_of_all_members(cluster, has_snapsho
     assert ("retry", None) == (jobs.claim().item, shared.lock("job").inspect().holder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_no_node_takes_a_lease_for_older_than_it_is(cluster, seed):
     chance, shared, taken = random.Random(seed), cluster.client(Shared), {}

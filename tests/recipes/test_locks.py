@@ -11,21 +11,27 @@ import pytest
 
 from raft_engine import Stopped
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes import LockBusy, LockLost, Shared
+from raft_engine.recipes import LockBusy, LockLost, Shared, once
 from raft_engine.recipes.locks import Holder, LockState
 from raft_engine.sync import open_raft
+from tests.polling import DEADLINE_S
 from tests.ports import free_ports
 from tests.service.services import CONFIG, Services
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
-async def three(tmp_path):
+async def three(tmp_path, monkeypatch):
     """Three nodes, each with a `Shared` of its own."""
+    monkeypatch.setattr(once, "WITHIN_S", DEADLINE_S)
     services = Services(tmp_path)
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
     for node_id, raft in services.rafts.items():
-        await raft.wait().metrics(lambda _, one=shared[node_id]: one.raft_all_know(2, shared), "the reports of all")
+        await raft.wait(DEADLINE_S).metrics(
+            lambda _, one=shared[node_id]: one.raft_all_know(2, shared), "the reports of all"
+        )
     yield [*shared.values()]
     await services.stop()
 
@@ -36,7 +42,7 @@ def waiting_for(shared: Shared, name: str) -> list[str]:
 
 
 async def until_waiting(shared: Shared, count: int) -> None:
-    await shared.raft_client.handle.wait().metrics(
+    await shared.raft_client.handle.wait(DEADLINE_S).metrics(
         lambda _: len(waiting_for(shared, "nightly")) == count, f"{count} in the queue"
     )
 

@@ -57,6 +57,7 @@ async def services(tmp_path):
     await services.stop()
 
 
+@pytest.mark.slow
 async def test_each_call_counts_once_when_the_leader_fails(services, monkeypatch):
     monkeypatch.setattr(once, "WITHIN_S", 120.0)  # a busy machine takes its time
     shared = {node_id: Shared() for node_id in services.members}
@@ -125,6 +126,7 @@ class Older(Shared):
         return super()._raft_apply_one(item)
 
 
+@pytest.mark.slow
 async def test_sessions_begin_when_every_member_knows_them(services, monkeypatch):
     monkeypatch.setattr(announcing, "REPORTS_S", 0.1)
     await asyncio.gather(services.start(1, 2, state_machine=Shared), services.start(3, state_machine=Older))
@@ -138,6 +140,7 @@ async def test_sessions_begin_when_every_member_knows_them(services, monkeypatch
     assert new.has_sessions
 
 
+@pytest.mark.slow
 async def test_a_session_that_was_dropped_is_replaced(started, monkeypatch):
     services = await started(1, machine=Shared)
     shared = services.rafts[1].state_machine
@@ -147,6 +150,7 @@ async def test_a_session_that_was_dropped_is_replaced(started, monkeypatch):
     assert 2 == await shared.counter("hits").add()
 
 
+@pytest.mark.slow
 async def test_a_call_that_was_not_sent_in_time_is_refused(started, monkeypatch):
     services = await started(1, machine=Shared)
     shared = services.rafts[1].state_machine
@@ -171,7 +175,7 @@ async def test_callers_that_wait_for_the_first_session_share_one_deadline():
     assert len(opened) <= 1
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_thousands_of_calls_at_once_are_all_carried_out(started, monkeypatch):
     monkeypatch.setattr(once, "WITHIN_S", 300.0)  # a busy machine takes its time
     services = await started(1, machine=Shared)
@@ -180,6 +184,7 @@ async def test_thousands_of_calls_at_once_are_all_carried_out(started, monkeypat
     assert [*range(1, 3001)] == sorted(sums)
 
 
+@pytest.mark.slow
 async def test_a_command_inside_exactly_once_fails_with_a_hint(started):
     shared = Shared()
     await started(1, machine=lambda: ExactlyOnce(shared))
@@ -187,6 +192,7 @@ async def test_a_command_inside_exactly_once_fails_with_a_hint(started):
         await shared.counter("hits").add()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_how_calls_are_batched_and_when_a_node_is_restored_makes_no_difference(seed):
     dice = random.Random(seed)

@@ -10,6 +10,8 @@ from raft_engine import connect
 from raft_engine.recipes import NotYetSupported, Shared, command, queues
 from tests.service.services import Services
 
+pytestmark = pytest.mark.slow
+
 
 class Orders(Shared):
     @command
@@ -94,7 +96,7 @@ class Older(Shared):
         await raft.client_write(self.encode("", {"node": -raft.node_id, "version": 2}, now_ms=0), forward=True)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_claims_wait_until_every_member_knows_them(tmp_path, monkeypatch):
     monkeypatch.setattr(queues, "REPORTS_S", 0)
     services = Services(tmp_path, 2)

@@ -18,7 +18,10 @@ from raft_engine.sync import open_raft
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.core.builder import at, entry
 from tests.ports import free_ports
+from tests.runtime.cluster import transfer
 from tests.service.services import CONFIG, Services
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -27,6 +30,7 @@ async def three(tmp_path):
     services = Services(tmp_path)
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
+    await services.leader()
     yield services, [*shared.values()]
     await services.stop()
 
@@ -93,9 +97,9 @@ async def test_work_that_returns_is_not_run_again_before_the_next_leadership(thr
     assert [leader.metrics().term] == runs
     assert not job.done()
     has_run.clear()
-    await leader.trigger.transfer_leader(other)
+    await transfer(leader, other)
     await leader.client_write(Shared.encode("counter_add", {"name": "any", "number": 1}, now_ms=1), forward=True)
-    await services.rafts[other].trigger.transfer_leader(leader.node_id)
+    await transfer(services.rafts[other], leader.node_id)
     await has_run.wait()
     assert [runs[0], leader.metrics().term] == runs
     job.cancel()
@@ -292,7 +296,6 @@ class SharedWork:
         return b"".join(machine.snapshot())
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(3))
 def test_shared_data_stays_the_same_on_all_nodes_under_faults(seed):
     simulation = Simulation(seed, faults=Faults(crashes_per_s=1), workload=SharedWork())

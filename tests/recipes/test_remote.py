@@ -24,6 +24,8 @@ from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
 
+pytestmark = pytest.mark.slow
+
 
 class SoldOutError(Exception):
     pass
@@ -242,7 +244,7 @@ async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(star
     assert 3 == await shop.add("apples", 1)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, monkeypatch):
     _, urls = await start()
     shop, send = connect(Shop, urls), Endpoints._reply
@@ -261,7 +263,7 @@ async def test_an_evicted_session_is_replaced(start, monkeypatch):
     assert [2, 3] == [await second.add("apples", 1), await first.add("apples", 1)]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_a_session_is_not_used_in_another_cluster(start):
     (one, (first,)), (_, (second,)) = await start(), await start()
     shop = connect(Shop, [first, second], timeout_s=2)
@@ -328,7 +330,7 @@ def test_both_kinds_of_connect_have_the_same_parameters():
     assert (awaited[0].name, awaited[1:]) == (blocking[0].name, blocking[1:])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_one_client_serves_threads_and_one_serves_event_loops(start):
     _, urls = await start()
     blocking, awaited = sync.connect(Shop, urls), connect(Shop, urls)
@@ -382,7 +384,7 @@ async def test_a_forked_child_has_its_own_session_and_not_its_parents_lock(start
     assert "False 2\nTrue 3\nbusy\n" == await run(FORK, url)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 async def test_the_client_works_in_gevent(start):
     pytest.importorskip("gevent")
     _, (url,) = await start()

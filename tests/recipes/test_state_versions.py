@@ -74,6 +74,7 @@ def test_until_all_members_know_version_3_digests_and_snapshots_are_those_of_ver
     assert msgspec.msgpack.decode(written) == both
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_restored", "oldest"), [(True, "apples"), (False, "pears")])
 def test_dicts_are_sorted_once_if_some_member_has_restored_version_2(has_restored, oldest):
     nodes = [Node(Shop, is_exact=False) for _ in range(3)]

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.full
+
 ROOT = Path(__file__).parents[2]
 PLANTED = Path("tests/recipes/typed_calls.py")
 EXAMPLES = [f"examples/{name}.py" for name in ("shop", "workers", "scheduler", "fastapi_service", "flask_counter")]
 CHECKERS = {"mypy": ["--strict"], "pyright": ["--pythonpath", sys.executable]}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("checker", CHECKERS)
 def test_exactly_the_planted_mistakes_are_found(checker):
     words = [sys.executable, "-m", checker, *CHECKERS[checker], str(PLANTED), *EXAMPLES]

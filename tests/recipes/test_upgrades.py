@@ -36,6 +36,7 @@ def test_the_rows_are_those_of_the_docs():
     assert [*ALLOWED] == re.findall(r"^\| ([^|]+) \|", table, re.MULTILINE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3 * len(ALLOWED)))
 @pytest.mark.sampled(4)
 def test_every_allowed_change_survives_an_upgrade_and_a_rollback(seed):
@@ -87,6 +88,7 @@ def test_a_call_waits_until_every_member_can_apply_it(row, call, message):
     assert 1 == len(digests(cluster))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "effect", "twice"), [("int", "self.log += 1", 2), ("list[int]", "self.log.append(1)", [1, 1])]
 )
@@ -126,6 +128,7 @@ def test_a_command_that_only_reads_a_new_attribute_sees_its_first_value_until_ev
     assert ["1A"] == [*cluster.nodes[1].notes]
 
 
+@pytest.mark.slow
 def test_an_attribute_that_gets_an_annotation_keeps_its_history():
     undeclared = ("self._number = 100", "self._number, self.sold = 100, []"), ("#effect", "self.sold.append(booking.seat)")
     old = version(*undeclared).Served

@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.service.services import Counter, Services
+from tests.steady_clock import steady_clock
+
+__all__ = ["steady_clock"]
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raft_engine import BEFORE_LOG, Config, EntryKind, open_raft
 from tests.loopback import TIMING, free_members
-from tests.management.wire import until
+from tests.polling import DEADLINE_S, until
 
 CONFIG = Config(**TIMING)
 NO_TICKS = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
@@ -83,7 +83,9 @@ class Services:
             await self.rafts.pop(node_id).shutdown()
 
     async def leader(self):
-        seen = await next(iter(self.rafts.values())).wait().metrics(lambda seen: seen.leader in self.rafts, "a leader")
+        """Return the leader, once it has committed an entry of its term."""
+        wait = next(iter(self.rafts.values())).wait(DEADLINE_S)
+        seen = await wait.metrics(lambda seen: seen.leader in self.rafts and seen.committed.term == seen.term, "a leader")
         return self.rafts[seen.leader]
 
     def url(self, node_id: int, path: str) -> str:

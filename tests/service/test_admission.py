@@ -11,6 +11,8 @@ import pytest
 from raft_engine import ForwardToLeader, NotAdmitted
 from tests.service.services import Services
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(started, tmp_path):
     services = await started()
@@ -27,7 +29,7 @@ async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(start
         lambda: blank.read(lambda counter: counter.value, timeout_s=3600),
     )
     for call in calls:
-        with pytest.raises(NotAdmitted, match=f"raftctl rejoin-node {lost} --blank") as raised:
+        with pytest.raises(NotAdmitted, match=f"raftctl rejoin-node {lost}") as raised:
             await call()
         assert "node.toml" not in str(raised.value)
         assert isinstance(raised.value, ForwardToLeader)

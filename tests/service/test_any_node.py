@@ -10,6 +10,9 @@ import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from tests.service.services import Counter, Services
+from tests.steady_clock import real_clock
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -80,6 +83,7 @@ async def test_a_session_works_on_any_node(started):
     assert [1, 2] == [(await session.write(b"1")).result for _ in range(2)]
 
 
+@real_clock
 async def test_the_error_of_a_write_names_the_missing_quorum(services):
     leader = await services.leader()
     others = [node_id for node_id in services.rafts if node_id != leader.node_id]

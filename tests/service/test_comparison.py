@@ -6,19 +6,44 @@ import importlib
 
 import pytest
 
-from raft_engine import ConfigError, Refused
+from raft_engine import ConfigError, Refused, SuppliesDigest
 from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.common.programs import hashes_own_snapshot
 from raft_engine.errors import Damaged
 from raft_engine.kv.digests import MARK_DATA
+from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.service.program import program_of
+from raft_engine.storage.directory.state_note import Note, read_note, write_note
 from tests.polling import until
 from tests.service.lottery import Lottery
 from tests.service.services import Counter, Services
+
+pytestmark = pytest.mark.slow
 
 
 class NewCounter(Counter):
     def snapshot(self):
         return iter([b"+%d" % self.value])
+
+
+class Padded(Counter):
+    """Encodes equal states differently after a restore, and has a method `digest` for its own purposes."""
+
+    padding = b""
+
+    def snapshot(self):
+        return iter([b"%d" % self.value, self.padding])
+
+    def digest(self):
+        return b"%d" % self.value
+
+    def restore(self, chunks, last_log_id):
+        super().restore(chunks, last_log_id)
+        self.padding = b" "
+
+
+class Digested(Padded, SuppliesDigest):
+    pass
 
 
 def node_of(raft):
@@ -37,8 +62,43 @@ async def test_a_class_that_calls_random_raises_an_alarm_and_nobody_is_blamed(st
     await services.rafts[1].state_machine.draw()
 
 
+async def restart_from_snapshot(services, note):
+    await services.rafts[3].client_write(b"1", forward=True)
+    await services.rafts[3].trigger.snapshot()
+    directory = node_of(services.rafts[3]).data_dir.state_machine_path
+    await services.stop(3)
+    write_note(directory, note)
+    await services.start(3, scrub_interval_s=1)
+    return node_of(services.rafts[3])
+
+
+@pytest.mark.parametrize("note", [Note(), Note(differs="stored by 0.4.0"), Note(is_copy=True)], ids=repr)
+async def test_other_bytes_in_a_snapshot_only_raise_an_alarm(started, note):
+    services = await started(machine=Padded, scrub_interval_s=1)
+    node = await restart_from_snapshot(services, note)
+    await until(lambda: alarms(services) == {3: ["state_differs"]})
+    assert "pickle" in node.alarms[0].detail
+    await until(lambda: Note() == read_note(node.data_dir.state_machine_path))
+    assert 1 == await services.rafts[3].read(lambda counter: counter.value)
+    services.rafts[3].state_machine.padding = b""
+    await until(lambda: alarms(services) == {})
+
+
+@pytest.mark.parametrize("machine", [Digested, lambda: ExactlyOnce(Digested())], ids=["bare", "wrapped"])
+async def test_a_supplied_digest_is_compared_instead_of_the_snapshot(started, machine):
+    node = await restart_from_snapshot(await started(machine=machine, scrub_interval_s=1), Note())
+    await until(lambda: node.comparison and node.comparison.equal == (1, 2))
+
+
+def test_the_program_says_what_its_digests_cover():
+    released, _, covered = program_of(Padded()).rpartition("/")
+    assert "snapshot" == covered, "a member of 0.4.0 must find this program not comparable"
+    assert all(map(hashes_own_snapshot, (released, program_of(Padded()))))
+    assert not any(map(hashes_own_snapshot, ("", KeyValueHost.program, program_of(Digested()), program_of(Lottery()))))
+
+
 async def test_a_node_that_differs_from_the_majority_answers_no_call(started):
-    services = await started(scrub_interval_s=1)
+    services = await started(machine=Digested, scrub_interval_s=1)
     bad = await services.leader()
     await bad.client_write(b"1")
     bad.state_machine.value += 100

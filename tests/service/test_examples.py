@@ -16,6 +16,8 @@ import pytest
 
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.full
+
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples"
 
@@ -51,7 +53,6 @@ def answer(method: str, url: str) -> httpx.Response:
             time.sleep(0.05)  # no event announces a listening socket
 
 
-@pytest.mark.exhaustive
 def test_raftctl_brings_back_a_replica_of_the_fastapi_service_that_lost_its_disk(start, tmp_path):
     ports = free_ports(6)
     raft_ports, http_ports = ports[:3], ports[3:]
@@ -80,12 +81,11 @@ def test_raftctl_brings_back_a_replica_of_the_fastapi_service_that_lost_its_disk
     (tmp_path / "data" / "2").rename(tmp_path / "lost")
     serve(2)
     answer("GET", f"http://127.0.0.1:{http_ports[1]}/raft/livez")
-    raftctl("rejoin-node", "2", "--blank", "--yes", "--confirm", "raft", "--timeout", "60s")
+    raftctl("rejoin-node", "2", "--yes", "--confirm", "raft", "--timeout", "60s")
     assert 4 == answer("POST", f"http://127.0.0.1:{http_ports[1]}/hits").json()
     assert "equal on all 3 nodes" in raftctl("verify", "digest")
 
 
-@pytest.mark.exhaustive
 def test_any_flask_server_counts_on(start, tmp_path):
     ports = free_ports(6)
     raft_ports, http_ports = ",".join(map(str, ports[:3])), ports[3:]
@@ -96,7 +96,6 @@ def test_any_flask_server_counts_on(start, tmp_path):
     assert "3\n" == answer("GET", f"http://127.0.0.1:{http_ports[0]}/").text
 
 
-@pytest.mark.exhaustive
 def test_workers_a_consumer_and_a_cron_job_use_a_served_class(start, tmp_path):
     raft, management, web = (f"127.0.0.1:{port}" for port in free_ports(3))
     (tmp_path / "node.toml").write_text(
@@ -114,6 +113,7 @@ def test_workers_a_consumer_and_a_cron_job_use_a_served_class(start, tmp_path):
     assert "{'apples': 1}\n" == start(["workers.py", "report"], **settings).stdout.readline()
 
 
+@pytest.mark.slow
 async def test_the_scheduler_runs_a_job_on_one_node(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(str(EXAMPLES))
     import scheduler

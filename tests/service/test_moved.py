@@ -14,11 +14,12 @@ from raft_engine.errors import Stopped
 from raft_engine.lifecycle.moved_members import write_down
 from raft_engine.storage.directory.address_file import NAME
 from raft_engine.types.metrics import ReplicationState
-from tests.management.wire import until
+from tests.polling import until
 from tests.ports import free_ports
 from tests.service.services import Services
 
 
+@pytest.mark.slow
 async def test_address_given_offline_yields_to_a_later_move(tmp_path):
     services = Services(tmp_path)
     await services.start()
@@ -48,6 +49,7 @@ async def test_address_is_kept_until_it_has_replaced_an_uncommitted_one():
     raft.change_membership.assert_awaited_once_with(set_addresses=right)
 
 
+@pytest.mark.slow
 async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_path, capsys):
     services = Services(tmp_path)
     await services.start()
@@ -69,11 +71,11 @@ async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_
         await raft.wait(120).metrics(
             lambda seen: seen.committed_membership.membership.nodes == services.members, "the new addresses"
         )
+    await until(lambda: not [*tmp_path.glob(f"*/{NAME}")])
     await services.stop()
     await services.start()  # what the configuration says is enough now
     await (await services.leader()).client_write(b"1")
     await services.stop()
-    assert [] == [*tmp_path.glob(f"*/{NAME}")]
 
 
 def test_what_is_no_address_is_refused_before_anything_is_written(tmp_path, capsys):

@@ -10,6 +10,8 @@ from raft_engine import new_cluster
 from raft_engine.errors import WouldLose
 from tests.service.services import Counter, Services
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_backup_is_refused_at_the_address_of_a_living_member(tmp_path):
     services = Services(tmp_path / "nodes", 3)

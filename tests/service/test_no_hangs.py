@@ -97,6 +97,7 @@ def test_a_blocking_call_from_the_engine_is_refused(tmp_path):
         assert 1 == raft.write(b"1").result
 
 
+@pytest.mark.slow
 def test_a_forked_child_keeps_neither_directory_nor_port(tmp_path):
     members = {1: f"127.0.0.1:{free_ports(1)[0]}"}
     program = f"""
@@ -122,11 +123,13 @@ os._exit(0)
             assert 6 == raft.write(b"1").result
 
 
+@pytest.mark.slow
 def test_a_locked_directory_leads_to_connect(tmp_path):
     with alone(tmp_path / "1"), pytest.raises(errors.DirectoryLocked, match=r"raft_engine\.connect"):
         alone(tmp_path / "1")
 
 
+@pytest.mark.slow
 def test_an_empty_directory_beside_the_nodes_data_is_refused_with_the_cause(tmp_path):
     with alone(tmp_path / "first") as raft:
         raft.write(b"1")
@@ -136,7 +139,7 @@ def test_an_empty_directory_beside_the_nodes_data_is_refused_with_the_cause(tmp_
         raft.write(b"1", timeout_s=60)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_gevent_is_refused_in_words(tmp_path):
     pytest.importorskip("gevent")
     program = """
@@ -150,6 +153,7 @@ open_raft("data", node_id=1, members={1: "127.0.0.1:1"}, state_machine=object)
     assert "use raft_engine.sync.connect here" in ended.stderr.splitlines()[-1]
 
 
+@pytest.mark.slow
 async def test_a_replicated_class_is_one_object_for_all_engines(tmp_path):
     services = Services(tmp_path, 2, Shared)
     await services.start(1, wait_s=0)
@@ -163,6 +167,7 @@ async def test_a_replicated_class_is_one_object_for_all_engines(tmp_path):
         await services.stop()
 
 
+@pytest.mark.slow
 def test_work_without_asyncio_ends_with_its_term(tmp_path):
     seen = []
 

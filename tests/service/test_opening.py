@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
+
 from raft_engine.lifecycle.member import Member
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
@@ -14,6 +16,8 @@ from raft_engine.types.metrics import ReplicationState
 from tests.lifecycle.trio import Trio, trio
 from tests.runtime.cluster import Words, peer
 from tests.service.services import CONFIG
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["trio"]
 
@@ -82,6 +86,6 @@ def test_a_node_that_is_refused_as_an_older_copy_knows_it(tmp_path):
     assert ("older_copy", 1, "n2 takes no messages: older copy") == (alarm.code, alarm.node, alarm.detail)
     assert alarm.hint.startswith("stop this node and restore the directory that it last ran on; ")
     assert "if that directory is lost, bring up a quorum of the other voters" in alarm.hint
-    assert "start it with an empty one; then: raftctl rejoin-node 1 --blank" in alarm.hint
+    assert "start it with an empty one; then: raftctl rejoin-node 1" in alarm.hint
     assert alarm.hint.endswith("without such a quorum: raftctl recover plan")
     data_dir.close()

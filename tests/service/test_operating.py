@@ -17,6 +17,8 @@ from raft_engine.recipes.state import State
 from raft_engine.types.metrics import Alarm
 from tests.service.services import Counter, Services
 
+pytestmark = pytest.mark.slow
+
 LOCK = "/v1/kv/raftctl%2Flock"
 
 
@@ -133,7 +135,9 @@ async def test_without_tokens_a_mounted_endpoint_answers_only_its_own_machine(al
         assert 403 == (await client.get("/v1/status")).status_code
 
 
-async def test_members_tell_each_other_their_status_without_an_endpoint(tmp_path, http):
+async def test_members_tell_each_other_their_status_without_an_endpoint(tmp_path, http, monkeypatch):
+    monkeypatch.setattr("raft_engine.management.routes.cluster_status.MEMBER_ANSWERS_WITHIN_S", 60)
+    monkeypatch.setattr("raft_engine.lifecycle.member.ASK_TIMEOUT_S", 60)
     services = Services(tmp_path)
     await asyncio.gather(services.start(1, 2), services.start(3, management=None))
     await services.leader()

@@ -11,7 +11,11 @@ import weakref
 import pytest
 
 from raft_engine import Stopped
+from raft_engine.types.messages import AppendRequest
+from tests.polling import DEADLINE_S
 from tests.service.services import Counter, Services
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -23,9 +27,11 @@ async def test_a_busy_application_costs_no_election(services):
     leader = await services.leader()
     await leader.client_write(b"1")
     term = leader.metrics().term
-    until = time.monotonic() + 3 * leader.config.election_timeout_max_ms / 1000
-    while time.monotonic() < until:
-        pass
+    sent, deadline = leader.counters.messages, time.monotonic() + DEADLINE_S
+    rounds = 2 * leader.config.election_timeout_max_ms / leader.config.heartbeat_interval_ms
+    enough = sent[AppendRequest] + rounds * (len(services.rafts) - 1)
+    while sent[AppendRequest] < enough:
+        assert time.monotonic() < deadline, "the leader sends no heartbeats"
     await leader.client_write(b"1")
     assert (term, leader.node_id) == (leader.metrics().term, leader.current_leader)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
+
 from raft_engine import LogId
 from raft_engine.lifecycle.replay import replay
 from raft_engine.service.new_cluster import state_kind_of
@@ -12,8 +14,10 @@ from raft_engine.storage.backup_format import BackupReader
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import DurableStateMachine
 from raft_engine.storage.log_reading import last_readable
-from tests.management.wire import until
+from tests.polling import until
 from tests.service.services import Counter, Services
+
+pytestmark = pytest.mark.slow
 
 
 class SavedCounter(Counter, DurableStateMachine):
@@ -82,3 +86,18 @@ async def test_points_serve_for_restarts_lagging_nodes_backups_and_recoveries(tm
     path = tmp_path / str(survivor.metrics().me.node_id)
     source = replay(path, last_readable(path), state_kind_of(SavedCounter), Files())
     assert list(source(tmp_path / "scratch")) == [b"15"]
+
+
+async def test_a_requested_purge_reports_the_space_that_it_frees(tmp_path):
+    services = Services(tmp_path, 1, SavedCounter)
+    try:
+        await services.start()
+        leader = await services.leader()
+        for _ in range(18):
+            last = (await leader.client_write(b"1".ljust(1_000_000))).log_id
+        await leader.trigger.snapshot(wait_s=30)
+        outcomes = [await leader.trigger.purge_log(last.index, wait_s=30) for _ in range(2)]
+        assert [(one.changed, one.effective["freed_bytes"]) for one in outcomes] == [(True, 2**24), (False, 0)]
+        assert sum(path.stat().st_size for path in tmp_path.glob("*/log/*")) < 2**25
+    finally:
+        await services.stop()

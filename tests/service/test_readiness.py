@@ -6,8 +6,11 @@ import asyncio
 import threading
 
 import httpx
+import pytest
 
 from tests.service.services import Counter, Services
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_node_that_returns_is_ready_when_it_has_applied_what_it_missed(tmp_path):

@@ -49,6 +49,7 @@ async def test_an_endpoint_that_cannot_listen_gives_everything_back(tmp_path):
     await services.stop()
 
 
+@pytest.mark.slow
 async def test_without_a_token_only_the_probes_are_allowed(started, tmp_path):
     tokens = tmp_path / "tokens"
     tokens.write_text(f"admin op sha256:{hashlib.sha256(b'secret').hexdigest()}\n")
@@ -60,6 +61,7 @@ async def test_without_a_token_only_the_probes_are_allowed(started, tmp_path):
     assert [200, 401, 200] == codes
 
 
+@pytest.mark.slow
 async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(started, tmp_path, monkeypatch):
     logged = threading.Event()
     monkeypatch.setattr(file_watch, "CHECK_INTERVAL_S", 0.01)

@@ -7,10 +7,8 @@ import sys
 import pytest
 
 from raft_engine import ConfigError
-from raft_engine.errors import WrongDirectory
-from raft_engine.kv.disk_store import DiskStore
 from raft_engine.recipes import Shared
-from raft_engine.service.served_class import check_same_kind, load_class, state_kind_named
+from raft_engine.service.served_class import load_class, state_kind_named
 from raft_engine.types.log_id import BEFORE_LOG
 
 
@@ -36,14 +34,6 @@ def test_shared_needs_no_module():
 def test_what_is_no_state_machine_is_refused(name, words):
     with pytest.raises(ConfigError, match=words):
         load_class(name)
-
-
-def test_the_directory_of_a_store_is_not_given_to_a_class(tmp_path):
-    check_same_kind(tmp_path, "Shared")
-    DiskStore(tmp_path / "sm").close()
-    check_same_kind(tmp_path, None)
-    with pytest.raises(WrongDirectory, match="leave out --state-machine"):
-        check_same_kind(tmp_path, "Shared")
 
 
 class InDirectory:

@@ -13,6 +13,8 @@ from raft_engine.sync import open_raft
 from tests.ports import free_ports
 from tests.service.services import CONFIG, Counter
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import os, signal, sys

@@ -24,6 +24,7 @@ def tls_of(authority, node_id: int, **more):
     return {"cert": folder / f"node-{node_id}.crt", "key": str(folder / f"node-{node_id}.key"), "ca": authority.file} | more
 
 
+@pytest.mark.slow
 async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
     authority = Authority(tmp_path / "certs")
     services = Services(tmp_path)
@@ -76,6 +77,7 @@ async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, message)
 TLS = {"cert": "x", "key": "x", "ca": "x"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("raft", "management", "tls", "alarms"),
     [

@@ -15,10 +15,10 @@ from typing import Any, Union, get_args, get_origin, is_typeddict
 
 import msgspec
 
-from raft_engine.recipes.exact import set_fields
-from raft_engine.recipes.fields import new_struct
-from raft_engine.recipes.hints import hints_of
-from raft_engine.recipes.kinds import SCALARS
+from raft_engine.recipes.values.annotations import hints_of
+from raft_engine.recipes.values.exact import set_fields
+from raft_engine.recipes.values.fields import new_struct
+from raft_engine.recipes.values.kinds import SCALARS
 
 
 def convert(value: Any, annotation: Any) -> Any:
@@ -57,7 +57,7 @@ def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], prob
         if issubclass(cls, msgspec.Struct):
             return new_struct(cls, fields)
         record = object.__new__(cls)
-        set_fields(record, fields)
+        set_fields(record, fields, is_old=True)
         return record
     if not issubclass(cls, Mapping):
         raise problem

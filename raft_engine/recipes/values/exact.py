@@ -1,4 +1,4 @@
-"""The exact encoding of snapshots, arguments and results (docs/internals/formats.md).
+"""The exact encoding of snapshots, arguments and results.
 
 **Problem.** A node that restores a snapshot must behave exactly like a node that applied every
 entry. Commands are ordinary Python, so they can observe the types of values, the order of dicts,
@@ -14,6 +14,21 @@ long. A `Shape` token describes a class and its field names once, and an object 
 written as its number. `Reader` rebuilds the objects without calling any constructor of the
 application. An object whose class is missing becomes a `Foreign`, which can be written again
 unchanged. Neither direction is recursive, so values may be nested to any depth.
+
+The tokens are:
+
+- a scalar: itself. Extension 1 is a signed big-endian integer, extension 2 UTF-8 with surrogates.
+- `[0, [scalar, …]]`: these scalars.
+- `[1, shape]` … `[2]`: an object: the values of its fields, then its parts.
+- `[3, shape, [scalar, …]]`: the same in one token.
+- `[4, number]`: a reference to an earlier object. Objects with an identity are numbered from 0 as they
+  begin.
+- `[5, name]`: a class, or a function if the name ends with `()`.
+- `[6, kind, class name or nil, [field, …], has identity]`: defines the next shape. Shapes are numbered
+  from 0. kinds.py lists the kinds and their parts. In version 4, a shape with fields has a sixth item,
+  with one letter for each field: `d` if the field has its default, `x` if the class does not declare
+  the field, else `-`.
+- `[7, value]`: in calls and results only: lists, dicts and scalars, as msgpack.
 """
 
 from __future__ import annotations
@@ -30,8 +45,17 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raft_engine.recipes.fields import DEFAULT, EXTRA, completed, declared_fields, marks_of, new_struct
-from raft_engine.recipes.kinds import (
+from raft_engine.recipes.values.fields import (
+    DEFAULT,
+    EXTRA,
+    completed,
+    copied,
+    declared_fields,
+    marks_of,
+    new_struct,
+    warn_once,
+)
+from raft_engine.recipes.values.kinds import (
     BUILT_IN,
     BY_NAME,
     ENUM,
@@ -66,6 +90,8 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class CannotKeep(TypeError):
     """A value of this type cannot be part of a replicated state."""
 
+    __module__ = "raft_engine.recipes.exact"  # sessions store this name, and earlier releases look it up
+
     value: object = None
     """The value that was refused, which may be a part of a larger value."""
 
@@ -97,7 +123,7 @@ class Shape:
 
     Attributes:
         name: The name of the class, or None for a built-in class.
-        marks: One mark for each field (recipes/fields.py). Empty in version 3.
+        marks: One mark for each field (recipes/values/fields.py). Empty in version 3.
         cls: The class of this program that is used for these objects, or None.
         problem: The reason why `cls` is None.
         dropped: The fields that `cls` lacks, and that hold no data.
@@ -362,6 +388,7 @@ class Reader:
         renamed: Callable[[Shape], Any] = lambda _: None,
         depth_max: int = DEPTH_MAX,
         is_lenient: bool = False,
+        is_old: bool = False,
     ) -> None:
         """Prepare to read.
 
@@ -371,6 +398,8 @@ class Reader:
             renamed: Returns the class that has replaced a class which `names` lacks, or None.
             is_lenient: True for results, which are never stored. An unknown field is then dropped,
                 and a dict, tuple or enum value stands in for a `Foreign`.
+            is_old: True for a snapshot of version 3. Fields that 0.3.0 accepted as new or removed
+                then cause only a warning.
         """
         self.foreign: list[tuple[Foreign, str]] = []
         """Each `Foreign` that was read, with the reason why no class could hold its data."""
@@ -379,6 +408,7 @@ class Reader:
         self._renamed = renamed
         self._depth_max = depth_max
         self._is_lenient = is_lenient
+        self._is_old = is_old
         self._wanted = None if only_check is None else only_check.repeated
         self._objects: dict[int, Any] = {}
         self._count = 0
@@ -453,7 +483,9 @@ class Reader:
             shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_place)
             if not self._is_lenient and (lost := [name for name in shape.dropped if marks[name] != DEFAULT]):
                 shape.problem = f"{cls.__name__} no longer has the field {lost[0]}, which holds data"
-                return shape
+                if not self._is_old:
+                    return shape
+                warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
             shape.is_simple = (
                 kind is OBJECT and not (slots or shape.dropped) and has_place and declared.keys() <= marks.keys()
             )
@@ -486,7 +518,7 @@ class Reader:
             value = _filled(shape, value, parts)
         else:
             try:
-                value = _object(shape, value, parts)
+                value = _object(shape, value, parts, is_old=self._is_old)
             except (ValueError, KeyError) as error:
                 value = self._stand_in(shape, {} if self._is_lenient else Foreign(shape, []), parts, str(error))
         if number is not None:
@@ -511,7 +543,7 @@ def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
     return value
 
 
-def _object(shape: Shape, value: Any, parts: list[Any]) -> Any:
+def _object(shape: Shape, value: Any, parts: list[Any], *, is_old: bool) -> Any:
     """Return an instance of a class of the application.
 
     Raises:
@@ -521,20 +553,24 @@ def _object(shape: Shape, value: Any, parts: list[Any]) -> Any:
     for name in shape.dropped:
         del fields[name]
     if shape.kind is STRUCT:
-        return new_struct(cls, completed(cls, fields))
+        return new_struct(cls, completed(cls, fields, is_old=is_old))
     if shape.kind.name == "tuple" and hasattr(cls, "_fields"):
         if len(parts) > len(cls._fields):
-            raise ValueError(f"{cls.__name__} has only {len(cls._fields)} fields here, and the data has {len(parts)}")
-        parts += [cls._field_defaults[name] for name in cls._fields[len(parts) :]]
+            problem = f"{cls.__name__} has only {len(cls._fields)} fields here, and the data has {len(parts)}"
+            if not is_old:
+                raise ValueError(problem)
+            warn_once(cls, f"{problem}; the next snapshot drops the rest")
+            del parts[len(cls._fields) :]
+        parts += [copied(cls._field_defaults[name]) for name in cls._fields[len(parts) :]]
     if shape.kind.build is not None:
         value = shape.kind.build(cls, parts)
-    set_fields(value, fields)
+    set_fields(value, fields, is_old=is_old)
     if shape.kind.fill is not None:
         shape.kind.fill(value, parts)
     return value
 
 
-def set_fields(value: Any, fields: dict[str, Any]) -> None:
+def set_fields(value: Any, fields: dict[str, Any], *, is_old: bool = False) -> None:
     """Set the attributes of an empty object, without calling its code. New fields get their defaults.
 
     Raises:
@@ -542,7 +578,7 @@ def set_fields(value: Any, fields: dict[str, Any]) -> None:
     """
     cls: type = type(value)
     slots = (layout_of(cls) or ((), None))[0]
-    for name, item in completed(cls, fields).items():
+    for name, item in completed(cls, fields, is_old=is_old).items():
         if name in slots:
             object.__setattr__(value, name, item)
         else:

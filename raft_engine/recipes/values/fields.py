@@ -6,17 +6,19 @@ class are compared by their fields.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import functools
+import logging
 from collections.abc import Callable, Iterator
 from datetime import date, time
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raft_engine.recipes.hints import TWIN, hints_of, model_fields
-from raft_engine.recipes.kinds import rank
+from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
+from raft_engine.recipes.values.kinds import rank
 
 NEEDED, DEFAULT, EXTRA = "-", "d", "x"
 """The marks of an object's attributes: a field with data, a field at its default, and not a field."""
@@ -31,12 +33,12 @@ class Field(NamedTuple):
             Pydantic does.
         default: `NO_DEFAULT` if the field has no default, or if the default differs from call to
             call, like a new UUID.
-        make: Returns the default as a new object.
+        make: Returns the default, also one that varies. None if the field has no default.
     """
 
     annotation: Any
     default: Any
-    make: Callable[[], Any]
+    make: Callable[[], Any] | None
 
     def is_default(self, value: object) -> bool:
         return type(value) is type(self.default) and bool(value == self.default)
@@ -78,7 +80,8 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any, Any]]:
 
 def _field(annotation: Any, default: Any, factory: Any) -> Field:
     if factory is None:
-        return Field(annotation, default, lambda: copy.deepcopy(default) if type(default) in (list, dict, set) else default)
+        return Field(annotation, default, None if default is NO_DEFAULT else lambda: default)
+    first = NO_DEFAULT
     try:
         first = factory()
         # A constant number, string or time needs no factory. So a factory that returns such a value
@@ -86,7 +89,7 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
         may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
         is_constant = not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
-        return Field(annotation, NO_DEFAULT, factory)
+        return Field(annotation, NO_DEFAULT, None if first is NO_DEFAULT else factory)
     return Field(annotation, first if is_constant else NO_DEFAULT, factory)
 
 
@@ -101,8 +104,12 @@ def marks_of(cls: type, fields: dict[str, Any]) -> str:
     return marks
 
 
-def completed(cls: type, fields: dict[str, Any]) -> dict[str, Any]:
-    """Return `fields`, with defaults for the fields that were added to the class later.
+def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dict[str, Any]:
+    """Return `fields`, with copies of the defaults for the fields that were added to the class later.
+
+    Args:
+        is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there. Any
+            factory is then called, and only a dataclass or struct needs a default.
 
     Raises:
         ValueError: A new field has no default that is the same on every node.
@@ -110,10 +117,31 @@ def completed(cls: type, fields: dict[str, Any]) -> dict[str, Any]:
     declared = declared_fields(cls)
     if declared.keys() <= fields.keys():
         return fields
-    for name in declared.keys() - fields.keys():
-        if declared[name].default is NO_DEFAULT:
-            raise ValueError(f"the field {name} of {cls.__name__} is new, so it needs a default that is always the same")
-    return {name: None if name in fields else field.make() for name, field in declared.items()} | fields
+    result: dict[str, Any] = {}
+    for name, field in declared.items():
+        if name not in fields and field.default is NO_DEFAULT:
+            problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
+            if not is_old or (field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))):
+                raise ValueError(problem)
+            warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
+        if name in fields:
+            result[name] = None  # keeps the order of the declaration
+        elif field.make is not None:
+            result[name] = copied(field.make())
+    return result | fields
+
+
+def copied(default: Any) -> Any:
+    """Return a copy of a default, so that no two objects share it. A lock or the like cannot be copied."""
+    with contextlib.suppress(TypeError):
+        return copy.deepcopy(default)
+    return default
+
+
+@functools.lru_cache(maxsize=1024)
+def warn_once(_cls: type, problem: str) -> None:
+    """Log that old data does not fit a class, once for all of its objects."""
+    logging.getLogger("raft_engine.recipes").warning("stored data is read although %s", problem)
 
 
 def new_struct(cls: Any, fields: dict[str, Any]) -> Any:

@@ -19,11 +19,11 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 
 import msgspec
 
-from raft_engine.recipes.encoding import encode_in_order
-from raft_engine.recipes.exact import is_plain
-from raft_engine.recipes.fields import declared_fields
-from raft_engine.recipes.hints import bare, hints_of
-from raft_engine.recipes.kinds import KINDS, SCALARS, in_order, kind_of
+from raft_engine.recipes.values.annotations import bare, hints_of
+from raft_engine.recipes.values.exact import is_plain
+from raft_engine.recipes.values.fields import declared_fields
+from raft_engine.recipes.values.kinds import KINDS, SCALARS, in_order, kind_of
+from raft_engine.recipes.values.plain import encode_in_order
 
 SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)

@@ -12,8 +12,8 @@ import sys
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-from raft_engine.recipes.hints import classes_in, hints_of, mentioned_by
-from raft_engine.recipes.kinds import BUILT_IN, KINDS, is_record, kind_of
+from raft_engine.recipes.values.annotations import classes_in, hints_of, mentioned_by
+from raft_engine.recipes.values.kinds import BUILT_IN, KINDS, is_record, kind_of
 
 _ENGINES_IN_VERSION_3: Final = frozenset(
     {"Call", "Claim", "Claimed", "Client", "Command", "Entry", "Failure", "LockState", "LogId", "Method", "Query"}

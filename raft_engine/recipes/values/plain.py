@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.recipes.exact import NESTING_MAX
-from raft_engine.recipes.kinds import SCALARS, in_order, sorted_in_slices
+from raft_engine.recipes.values.exact import NESTING_MAX
+from raft_engine.recipes.values.kinds import SCALARS, in_order, sorted_in_slices
 
 SLICE: Final = 1000
 """The number of items that are encoded in one call, in well under a millisecond."""

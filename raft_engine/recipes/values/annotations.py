@@ -18,7 +18,7 @@ from typing import (
     get_type_hints,
 )
 
-from raft_engine.recipes.kinds import is_record
+from raft_engine.recipes.values.kinds import is_record
 
 ANNOTATION_DEPTH: Final = 6
 """How deeply annotations are read. An alias may contain itself."""

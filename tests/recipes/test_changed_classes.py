@@ -1,0 +1,100 @@
+"""Stored objects are read by a class that has changed: raft_engine/recipes/values/fields.py, state.py."""
+
+from __future__ import annotations
+
+import sys
+import types
+
+import pytest
+
+from raft_engine import BEFORE_LOG
+from raft_engine.errors import Damaged
+from raft_engine.recipes.state import CLUSTER
+
+SOURCE = """
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypedDict
+from uuid import UUID, uuid4
+import msgspec, pydantic
+from raft_engine.recipes import Replicated
+
+class Box:
+    def __init__(self):
+        self.items = []
+
+BOX = Box()
+{}
+
+class Jobs(Replicated):
+    jobs: list[Job]
+"""
+DATA = "@dataclass\nclass Job: name: str"
+SLOTS = "@dataclass(slots=True)\nclass Job: name: str"
+STRUCT = "class Job(msgspec.Struct): name: str"
+MODEL = "class Job(pydantic.BaseModel): name: str"
+TUPLE = "class Job(NamedTuple): name: str"
+
+
+@pytest.fixture
+def restored(monkeypatch):
+    """Return a function that stores two jobs with one definition of `Job`, and reads them with another."""
+
+    def load(definition):
+        monkeypatch.setitem(sys.modules, "jobs", module := types.ModuleType("jobs"))
+        exec(compile(SOURCE.format(definition), "jobs", "exec", dont_inherit=True), vars(module))
+        return module
+
+    def restore(before, after, version):
+        module = load(before)
+        old = module.Jobs()
+        old.jobs = [getattr(module, "Special", module.Job)(name=name) for name in "ab"]
+        old.raft_versions[CLUSTER] = version
+        chunks = [*old.snapshot()]
+        new = load(after).Jobs()
+        new.restore(chunks, BEFORE_LOG)
+        assert [*new.snapshot()]
+        return new.jobs
+
+    return restore
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize(
+    ("record", "default"),
+    [*((record, "BOX") for record in (DATA, SLOTS, STRUCT, MODEL, TUPLE)), (DATA, "field(default_factory=lambda: BOX)")],
+)
+def test_each_object_gets_its_own_copy_of_a_new_default(restored, record, default, version):
+    first, second = restored(record, f"{record}; box: object = {default}", version)
+    first.box.items.append(1)
+    assert [] == second.box.items == sys.modules["jobs"].BOX.items
+
+
+OPENED_BY_0_3 = {
+    "a factory": (DATA, DATA + "; n: int = field(default_factory=lambda: 3)", lambda job: job.n == 3),
+    "a struct's factory": (STRUCT, STRUCT + "; n: int = msgspec.field(default_factory=lambda: 3)", lambda job: job.n == 3),
+    "a factory that varies": (SLOTS, SLOTS + "; id: UUID = field(default_factory=uuid4)", lambda job: job.id.version == 4),
+    "a model's required field": (MODEL, MODEL + "; n: int", lambda job: vars(job) == {"name": "a"}),
+    "a removed slot": (SLOTS + "; n: int = 1", SLOTS, lambda job: job.name == "a"),
+    "a struct's removed field": (STRUCT + "; n: int = 1", STRUCT, lambda job: job.name == "a"),
+    "a shorter named tuple": (TUPLE + "; n: int = 1", TUPLE, lambda job: job == ("a",)),
+    "a removed subclass": (DATA + "\n@dataclass\nclass Special(Job): n: int = 1", DATA, lambda job: job.name == "a"),
+    "another kind of class": (DATA, "class Job(TypedDict): name: str", lambda job: job == {"name": "a"}),
+}
+
+
+@pytest.mark.parametrize("change", OPENED_BY_0_3)
+def test_a_snapshot_that_0_3_opened_opens(restored, change):
+    before, after, is_right = OPENED_BY_0_3[change]
+    assert is_right(restored(before, after, 3)[0])
+
+
+@pytest.mark.parametrize("change", ["a factory that varies", "a removed slot", "a removed subclass"])
+def test_a_doubtful_change_is_logged_once(restored, caplog, change):
+    restored(*OPENED_BY_0_3[change][:2], 3)
+    assert ["WARNING"] == [record.levelname for record in caplog.records]
+
+
+@pytest.mark.parametrize(("field", "version"), [("n: int", 3), ("id: UUID = field(default_factory=uuid4)", 4)])
+def test_a_new_field_that_its_release_refused_is_refused(restored, field, version):
+    with pytest.raises(Damaged, match="is new"):
+        restored(DATA, f"{DATA}; {field}", version)
