@@ -28,6 +28,11 @@ To test a `LogStorage` of your own (for a `SnapshotStorage`, see `snapshot_scrip
     subject = log_subject(lambda directory, files: MyLog(directory, files))
     print(sum(explore(subject, script).total for script in LOG_SCRIPTS))
 
+With up to six unsynced changes, every subset of them is tried as the part that reaches the disk. With
+more changes, a sample of the subsets is tried. On the simulated disk, an unsynced rename may survive a
+crash even if an earlier rename in the same directory is lost. Journalling file systems keep renames in
+order, so the test is stricter than they are.
+
 Source: ALICE and BOB (Pillai et al., OSDI 2014); CrashMonkey and ACE (Mohan et al., OSDI 2018).
 """
 
@@ -232,22 +237,21 @@ class _Exploration(Generic[S, V]):
         disk = start.copy()
         disk.journal = recording.journal
         store = self._subject.open(SimFiles(disk, dice=_dice("first")))
-        self._note(
-            recording,
-            store,
-            [self._subject.after_start(self._before)],
-            "without any crash, after the opening",
-            is_promise=True,
-        )
-        for call in self._script.calls:
-            store = call.do(store)
-            moment = f"without any crash, after {call.name}"
-            self._note(recording, store, call.stages(recording.stages[-1][-1]), moment, is_promise=call.is_promise)
+        opened = [self._subject.after_start(self._before)]
+        self._note(recording, store, opened, "without any crash, after the opening", is_promise=True)
+        store = self._record_calls(recording, store, self._script.calls, "without any crash, after")
         self._subject.close(store)
         disk.kill()
         disk.settle()
         recording.closed = disk
         return recording
+
+    def _record_calls(self, recording: Recording[V], store: S, calls: Sequence[Call[S, V]], where: str) -> S:
+        for call in calls:
+            store = call.do(store)
+            stages = call.stages(recording.stages[-1][-1])
+            self._note(recording, store, stages, f"{where} {call.name}", is_promise=call.is_promise)
+        return store
 
     def _note(self, recording: Recording[V], store: S, stages: Sequence[V], where: str, *, is_promise: bool) -> None:
         recording.stages.append(stages)
@@ -336,10 +340,7 @@ class _Exploration(Generic[S, V]):
         found = self._subject.look(store)
         self._note(recording, store, [found], where, is_promise=True)
         try:
-            for call in self._subject.go_on(found):
-                store = call.do(store)
-                moment = f"{where}; then it went on with {call.name}"
-                self._note(recording, store, call.stages(recording.stages[-1][-1]), moment, is_promise=call.is_promise)
+            self._record_calls(recording, store, self._subject.go_on(found), f"{where}; then it went on with")
         except RaftError as error:
             raise self._failure(f"{where}; the recovered store cannot go on", None, error) from error
         return recording

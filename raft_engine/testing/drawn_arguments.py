@@ -14,9 +14,9 @@ from types import NoneType, UnionType
 from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddict
 from uuid import UUID
 
-from raft_engine.recipes.conforming import MAPPINGS, SEQUENCES, is_abstract_collection
-from raft_engine.recipes.hints import bare, hints_of, mentioned_by
-from raft_engine.recipes.kinds import kind_of
+from raft_engine.recipes.values.annotations import bare, hints_of, mentioned_by
+from raft_engine.recipes.values.coercion import MAPPINGS, SEQUENCES, is_abstract_collection
+from raft_engine.recipes.values.kinds import kind_of
 
 _WORDS: Final = ("pears", "apples", "melons", "figs", "dates", "limes")
 _SAMPLES: Final[dict[Any, Sequence[Any]]] = {

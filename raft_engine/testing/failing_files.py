@@ -62,7 +62,7 @@ class FailingFiles(SimFiles):
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         halves = {Extent.HALF_DONE: data[: len(data) // 2], Extent.DONE: data}
         happens = halves.get(self._extent)
-        self._do_anyway = None if happens is None else lambda: self._write_quietly(descriptor, happens, offset)
+        self._do_anyway = None if happens is None else lambda: SimFiles.pwrite(self, descriptor, happens, offset)
         super().pwrite(descriptor, data, offset)
 
     def cut(self, descriptor: int, size: int) -> None:
@@ -111,9 +111,6 @@ class FailingFiles(SimFiles):
     def _whole(self, call: Callable[[], None]) -> Callable[[], None] | None:
         """A call that changes a name or a size takes effect completely or not at all."""
         return call if self._extent is Extent.DONE else None
-
-    def _write_quietly(self, descriptor: int, data: bytes, offset: int) -> None:
-        SimFiles.pwrite(self, descriptor, data, offset)
 
     def _half_sync(self, node: int) -> None:
         """Write the part that reaches the disk, before the failed sync drops the rest."""

@@ -3,6 +3,26 @@
 Each seed has its own profile, so a campaign covers combinations that fixed settings would miss. A
 fault that always happens hides the bugs that appear only without that fault. Source: "Swarm
 testing" (Groce et al., ISSTA 2012).
+
+Each seed selects three to seven nodes, some settings, and some of these faults:
+
+- Network: Messages are lost, duplicated, delayed and reordered. Links are cut in one direction, between
+  some nodes, or around one node.
+- Processes: A process is killed (also during a disk call), is paused, or runs out of file descriptors.
+- Disks: The power fails and keeps any part of the unsynced data, torn at sectors. Disks return EIO or
+  ENOSPC, fail syncs, slow down, corrupt data, or return to an older image.
+- Stalls: For many seconds, a disk hangs, one or all disks take seconds for each call, or a node's links
+  drop large packets.
+- Clocks: Clocks run fast or slow, or jump. The time of day also jumps backwards.
+- Operators: Operators start elections, transfers, snapshots, purges and membership changes. They wipe
+  nodes and lose directories.
+- Copies: Directories are copied and put back, clusters move to copies, and clones run next to their
+  originals. Wipes are undone, machines are suspended, and a leader's memory is restored.
+
+`--profile copies` enables the faults under "Copies". In those runs, nodes exchange the history of their
+starts, as they do over TCP. With `--profile points`, all or most nodes keep their state in a file on
+the simulated disk and take checkpoint snapshots. `--profile stalls` enables those under "Stalls".
+`--profile mixed` uses `rejoins`, `copies` and `stalls` for one seed in ten each, and `points` for two.
 """
 
 from __future__ import annotations
@@ -95,7 +115,7 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     Some seeds have most kinds of faults at once, and some have a few. Others have a single kind at
     a high rate, because other faults can hide its effects.
     """
-    chance = random.Random(f"weather {seed}")  # noqa: S311 (a simulation must be repeatable)
+    chance = _stream("weather", seed)
     choose = chance.choice
     mode = choose(["storm", "storm", "mixed", "focus", "focus"])
     kinds = sorted(_KINDS.keys() - (_MEMBERSHIP if chance.random() < 0.5 else set()))
@@ -111,8 +131,8 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         fsync_ms_max=choose([1.0, 8.0, 40.0, 150.0]),
         writes_per_s=choose([5.0, 20.0, 60.0]),
         reads_per_s=choose([5.0, 30.0]),
-        resets_per_s=0.0 if mode == "focus" else _resets_of(seed),
-        starvations_per_s=_starvations_of(seed),
+        resets_per_s=0.0 if mode == "focus" else _stream("resets", seed).choice(_RESETS),
+        starvations_per_s=_stream("starvations", seed).choice([0.0, 0.0, 0.0, 1.0]),
     )
     built_after, kept = _log_bounds_of(seed)
     config = Config(
@@ -127,7 +147,8 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         snapshot_max_chunk_size_bytes=choose([500, 4000, 1 << 20]),
         snapshot_log_bytes_since_last=built_after,
         max_in_snapshot_log_bytes_to_keep=kept,
-        replication_linger_ms=_linger_of(seed),
+        # Simulated clients are slow, so only a long linger combines many requests.
+        replication_linger_ms=_stream("linger", seed).choice([0, 5, 40]),
     )
     spares = 2 if "changes_per_s" in happening else 0
     size = nodes or choose([3, 3, 3, 4, 5])
@@ -136,27 +157,17 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(size, spares, faults, config)
 
 
+def _stream(name: str, seed: int) -> random.Random:
+    """Return the random numbers for one purpose. A new draw gets its own stream, so that every seed keeps its other draws."""
+    return random.Random(f"{name} {seed}")  # noqa: S311 (a simulation must be repeatable)
+
+
 def _log_bounds_of(seed: int) -> tuple[int, int]:
     """Return the bytes of log after which a snapshot is taken, and the bytes that are kept. In some
     runs, both are small enough to matter.
     """
-    chance = random.Random(f"log bounds {seed}")  # noqa: S311 (a simulation must be repeatable)
+    chance = _stream("log bounds", seed)
     return (chance.choice([500, 5000]), 0) if chance.random() < 0.3 else (1 << 26, 1 << 26)
-
-
-def _linger_of(seed: int) -> int:
-    """Return `replication_linger_ms`. Simulated clients are slow, so only a long linger combines
-    many requests.
-    """
-    return random.Random(f"linger {seed}").choice([0, 5, 40])  # noqa: S311 (as above)
-
-
-def _resets_of(seed: int) -> float:
-    return random.Random(f"resets {seed}").choice(_RESETS)  # noqa: S311 (as above)
-
-
-def _starvations_of(seed: int) -> float:
-    return random.Random(f"starvations {seed}").choice([0.0, 0.0, 0.0, 1.0])  # noqa: S311 (as above)
 
 
 def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
@@ -164,7 +175,7 @@ def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     other faults.
     """
     profile = profile_of(seed, nodes)
-    chance = random.Random(f"rejoin weather {seed}")  # noqa: S311 (a simulation must be repeatable)
+    chance = _stream("rejoin weather", seed)
     rates = {kind: chance.choice(_KINDS[kind][:2]) if chance.random() < 0.5 else 0.0 for kind in sorted(_KINDS)}
     # No node is wiped during a membership change, so changes are rare.
     rates |= {"rejoins_per_s": 1.0, "losses_per_s": 0.7, "rollbacks_per_s": 2.0, "changes_per_s": rates["changes_per_s"] / 3}
@@ -179,11 +190,11 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     written since.
     """
     profile = profile_of(seed, nodes)
-    chance = random.Random(f"copies weather {seed}")  # noqa: S311 (a simulation must be repeatable)
+    chance = _stream("copies weather", seed)
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
     rates |= {kind: chance.choice(also) if chance.random() < 0.7 else 0.0 for kind, also in sorted(_COPY_KINDS.items())}
     rates |= {"rejoins_per_s": 0.5 if rates["undone_wipes_per_s"] else 0.0, "changes_per_s": rates["changes_per_s"] / 3}
-    rates["resumes_per_s"] = random.Random(f"resumes {seed}").choice([0.0, 0.5])  # noqa: S311 (as above)
+    rates["resumes_per_s"] = _stream("resumes", seed).choice([0.0, 0.5])
     rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
     shortest, longest, heartbeat = _TIMEOUTS[0]
     config = msgspec.structs.replace(
@@ -201,21 +212,30 @@ def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     disk, take checkpoint snapshots often, and send their files.
     """
     profile = (rejoin_profile_of if seed % 3 == 0 else profile_of)(seed, nodes)
-    chance = random.Random(f"points weather {seed}")  # noqa: S311 (a simulation must be repeatable)
+    chance = _stream("points weather", seed)
     rates = {kind: chance.choice(_KINDS[kind]) for kind in ("power_losses_per_s", "disk_crashes_per_s")}
     faults = replace(profile.faults, durable_share=chance.choice([1.0, 1.0, 0.6]), **rates)
     config = msgspec.structs.replace(profile.config, snapshot_logs_since_last=chance.choice([10, 20, 60]))
     return replace(profile, faults=faults, config=config)
 
 
-def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
-    """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, copies or
-    checkpoints, which are rare otherwise.
+def stalls_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile in which disks hang or crawl, and links drop large packets. Other faults
+    are mild and the timers are the defaults, because writes must resume in time.
     """
-    chosen = {0: rejoin_profile_of, 5: copies_profile_of, 7: points_profile_of, 8: points_profile_of}.get(
-        seed % 10, profile_of
-    )
-    return chosen(seed, nodes)
+    profile = profile_of(seed, nodes)
+    mild = ("drop", "double", "late", "crashes_per_s", "power_losses_per_s", "skews_per_s", "triggers_per_s")
+    rates = {kind: min(getattr(profile.faults, kind), _KINDS[kind][0]) for kind in mild}
+    config = Config(snapshot_logs_since_last=profile.config.snapshot_logs_since_last, max_in_snapshot_log_to_keep=10)
+    return FaultProfile(profile.nodes, 0, replace(CALM, stalls_per_s=1.0, writes_per_s=20.0, **rates), config)
+
+
+def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, copies or
+    checkpoints, which are rare or absent otherwise.
+    """
+    special = {0: rejoin_profile_of, 3: stalls_profile_of, 5: copies_profile_of, 7: points_profile_of, 8: points_profile_of}
+    return special.get(seed % 10, profile_of)(seed, nodes)
 
 
 FAULT_PROFILES = {
@@ -223,6 +243,7 @@ FAULT_PROFILES = {
     "rejoins": rejoin_profile_of,
     "copies": copies_profile_of,
     "points": points_profile_of,
+    "stalls": stalls_profile_of,
     "mixed": mixed_profile_of,
 }
 """The values of `--profile`."""

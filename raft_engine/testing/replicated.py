@@ -12,8 +12,8 @@ from typing import Any, Final
 from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
 from raft_engine.recipes.codec import Request
-from raft_engine.recipes.exact import CannotKeep, Purpose, Writer
 from raft_engine.recipes.replicated import Replicated
+from raft_engine.recipes.values.exact import CannotKeep, Purpose, Writer
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.types.reply import Reply

@@ -22,17 +22,16 @@ The checks are those of the bundled store, except for the meaning of values:
 from __future__ import annotations
 
 import random
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsRequested
 from raft_engine.storage.interface import StateMachine
+from raft_engine.testing.sim.clients import READ_WAIT_MS
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, WriteOutcome
-
-READ_WAIT_MS: Final = 1000.0
 
 
 class Workload(Protocol):

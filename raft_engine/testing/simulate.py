@@ -61,15 +61,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog=_PROGRAM, description=(__doc__ or "").split("\n")[0])
     add = parser.add_argument
-    add("--seeds", type=parse_seeds, default=None, metavar="A..B", help="inclusive; default 1..100")
+    add("--seeds", type=parse_seeds, metavar="A..B", help="inclusive; default 1..100")
     add("--seconds", type=float, default=20.0, help="virtual seconds of faults per seed (default 20)")
-    add("--nodes", type=int, default=None, help="size of every cluster; default: chosen per seed")
+    add("--nodes", type=int, help="size of every cluster; default: chosen per seed")
     add(
         "--profile",
         "--weather",
         choices=FAULT_PROFILES,
         default="any",
-        help="rejoins: nodes are constantly wiped, lost and set back; mixed: rejoins or copies for every fifth seed",
+        help="rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn",
     )
     add(
         "--rejoins",
@@ -78,26 +78,18 @@ def _parser() -> argparse.ArgumentParser:
         metavar="N",
         help="use the fault profile `rejoins` until N nodes have returned, some in each way",
     )
-    add("--hours", type=float, default=None, help="run new seeds for this many hours of real time")
+    add("--hours", type=float, help="run new seeds for this many hours of real time")
     add("--jobs", type=int, default=1, help="processes that run seeds (default 1)")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
     add("--every-kind", action="store_true", help="fail unless every kind and every pair of faults occurred")
     add("--virtual-hours", type=float, default=0.0, help="fail unless this many hours of cluster time were simulated")
     add("--twice", type=int, default=0, metavar="N", help="run the first N seeds again in a new process")
-    add(
-        "--minimise",
-        type=float,
-        default=None,
-        metavar="S",
-        help=f"search S seconds for a shorter schedule (default {BUDGET_S:g})",
-    )
+    add("--minimise", type=float, metavar="S", help=f"search S seconds for a shorter schedule (default {BUDGET_S:g})")
     add("--rows", type=int, default=ROWS, help=f"rows of a failure's chart (default {ROWS})")
     one = parser.add_argument_group("one exact run, as in the last line of a failure report")
-    one.add_argument("--seed", type=int, default=None, metavar="N", help="run this seed alone")
-    one.add_argument("--without", type=parse_numbers, default=None, metavar="A,B..C", help="serials of faults to leave out")
-    one.add_argument(
-        "--only", type=parse_numbers, default=None, metavar="A,B..C", help="keep only the faults with these serials"
-    )
+    one.add_argument("--seed", type=int, metavar="N", help="run this seed alone")
+    one.add_argument("--without", type=parse_numbers, metavar="A,B..C", help="serials of faults to leave out")
+    one.add_argument("--only", type=parse_numbers, metavar="A,B..C", help="keep only the faults with these serials")
     one.add_argument("--no-heal", action="store_true", help="stop with the faults, without repairing the cluster")
     return parser
 

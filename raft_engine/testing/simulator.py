@@ -17,7 +17,7 @@ Source: TigerBeetle VOPR, FoundationDB simulation; invariants of Raft paper figu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from dataclasses import replace
 from typing import Final
 
@@ -121,8 +121,8 @@ class Simulation(SimCluster):
         try:
             end = self.now + virtual_s * 1000
             self.nemesis.begin()
-            self._repeat("times of writes", self.faults.writes_per_s, self.clients.write)
-            self._repeat("times of reads", self.faults.reads_per_s, self.clients.read)
+            self.repeat("times of writes", self.faults.writes_per_s, self.clients.write)
+            self.repeat("times of reads", self.faults.reads_per_s, self.clients.read)
             self.at(0.0, lambda: self.operators.look(self.copies.look))
             self.at(0.0, self._dial)
             self._advance(end)
@@ -136,17 +136,6 @@ class Simulation(SimCluster):
             raise SimulationFailed(
                 self.seed, error, self.now, phase, chaos.happened, chaos.serials, chaos.left_out, tail
             ) from error
-
-    def _repeat(self, name: str, rate: float, action: Callable[[], None]) -> None:
-        times = self.chaos.stream(name)
-
-        def happen() -> None:
-            if not self.chaos.is_over:
-                self.at(times.expovariate(rate) * 1000, happen)
-                action()
-
-        if rate > 0:
-            self.at(times.expovariate(rate) * 1000, happen)
 
     def _heal(self) -> None:
         """Stop all faults. Writes must succeed, every node must return, and all nodes must

@@ -101,24 +101,21 @@ def run_suite(
         AssertionError: A contract is broken. The message names the case and the failed condition.
             An exception of the store itself is passed on, with a note that names the case.
     """
-    count = 0
-    for log_case in LOG_CASES if make_log is not None else ():
-        assert make_log is not None
-        _run_case(log_case, make_log())
-        count += 1
-    for snapshot_case in SNAPSHOT_CASES if make_snapshots is not None else ():
-        assert make_snapshots is not None
-        _run_case(snapshot_case, make_snapshots())
-        count += 1
-    for machine_case in STATE_MACHINE_CASES if machine is not None else ():
-        assert machine is not None
-        _run_case(machine_case, machine)
-        count += 1
-    if make_log is not None and make_snapshots is not None and machine is not None:
-        for start_case in START_CASES:
-            _run_case(start_case, Stores(make_log(), make_snapshots(), machine))
-            count += 1
+    count = _run_cases(LOG_CASES, make_log) + _run_cases(SNAPSHOT_CASES, make_snapshots)
+    if machine is not None:
+        count += _run_cases(STATE_MACHINE_CASES, lambda: machine)
+        if make_log is not None and make_snapshots is not None:
+            count += _run_cases(START_CASES, lambda: Stores(make_log(), make_snapshots(), machine))
     return count
+
+
+def _run_cases(cases: list[Callable[[Given], None]], make: Callable[[], Given] | None) -> int:
+    """Run each case on a new result of `make`, and return the number of cases that ran."""
+    if make is None:
+        return 0
+    for case in cases:
+        _run_case(case, make())
+    return len(cases)
 
 
 def _run_case(case: Callable[[Given], None], given: Given) -> None:

@@ -64,9 +64,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--only", default="", help="scripts whose name contains this")
     parser.add_argument("--mixed", type=int, default=0, metavar="N", help="add N scripts with random calls")
     parser.add_argument("--quick", action="store_true", help="only the cases of the tests")
+    parser.add_argument("--half", type=int, choices=(0, 1), help="only every second script, from this one on")
     parser.add_argument("--jobs", type=int, default=1)
     given = parser.parse_args(arguments)
-    names = [name for name in SCRIPTS if given.only in name]
+    names = [name for number, name in enumerate(SCRIPTS) if given.only in name and given.half in {None, number % 2}]
     names += [f"{_MIXED}{seed}" for seed in range(1001, 1001 + given.mixed)]
     started = time.monotonic()
     total: Counter[str] = Counter()

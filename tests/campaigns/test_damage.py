@@ -38,13 +38,13 @@ def test_two_thousand_seeds_play_every_case():
     assert {case_of(seed) for seed in range(777, 2777)} == set(CASES)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_slice_of_the_campaign_passes(tmp_path):
     done = campaign(tmp_path, "--rounds", str(len(SLICE)), "--jobs", "2")
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("layer", "cases", "failure"),
     [

@@ -31,6 +31,7 @@ def refuse_everything(data: bytes) -> None:
     raise ValueError
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", TARGETS)
 def test_a_decoder_answers_or_raises_an_error_of_ours(name):
@@ -72,6 +73,7 @@ def test_a_foreign_error_is_found_and_its_input_is_shown():
         fuzz(target(lambda data: 1 // (len(data) % 7)), 0, 1000)
 
 
+@pytest.mark.slow
 def test_a_checksum_that_is_not_compared_is_found():
     def read(data: bytes) -> None:
         found = decode_identity(data, "file")

@@ -6,6 +6,7 @@ A change must fit exactly once. `by` says what is expected to find it:
     seeds N               the simulator, within so many seeds from 1 on, each with its own fault profile
     copies N              the same, with the fault profile in which directories are copied and machines cloned
     points N              the same, with the fault profile in which snapshots are points
+    stalls N              the same, with the fault profile in which disks hang
     trace NAME            a story of tests/core/rejoin_traces.py
     scenario TOPIC/NAME   a file of tests/core/scenarios
     test PATH::NAME       a test, where chance would take too long
@@ -522,6 +523,14 @@ MEMBERSHIP = (
 
 TRANSFER = (
     bug(
+        "leader_with_a_hung_disk_keeps_leading",
+        "stalls 100",
+        "core.stalling",
+        "        _hand_over(state, state.leader, now, out)\n",
+        "        pass\n",
+        "no write is answered, although a majority is healthy",
+    ),
+    bug(
         "transfer_never_ends",
         "test tests/core/test_leadership_transfer.py::test_the_leader_serves_again_when_the_target_did_not_take_over_in_one_election_timeout",
         "core.leadership_transfer",
@@ -683,8 +692,8 @@ STORAGE = (
         "rename_without_directory_sync",
         "test tests/storage/test_files.py::test_a_file_that_was_replaced_is_the_new_one_after_a_power_failure",
         "storage.files",
-        "        self.rename(building, path)\n        self.fsync_dir(path.parent)\n",
-        "        self.rename(building, path)\n",
+        "            self.rename(building, path)\n            self.fsync_dir(path.parent)\n",
+        "            self.rename(building, path)\n",
         "a file that was replaced durably is the old one after a power cut",
     ),
     bug(

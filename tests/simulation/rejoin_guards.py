@@ -458,8 +458,8 @@ WAY_B = (
         "blank_node_is_not_fenced",
         "test tests/core/test_replication.py::test_another_incarnation_at_a_members_address_is_fenced_and_reported_once",
         "core.replication",
-        '        out.report("node_reverted", detail, event.peer.node_id, warning=True)\n    progress.quarantine(state.next_session())\n',
-        '        out.report("node_reverted", detail, event.peer.node_id, warning=True)\n',
+        "    progress.quarantine(state.next_session())\n    progress.is_only_replaced = is_only_replaced\n",
+        "",
         "what the old incarnation acknowledged goes on being counted as if it were there",
     ),
     bug(

@@ -8,6 +8,7 @@ measured again, so a measurement that was cut short goes on where it stopped.
 from __future__ import annotations
 
 import re
+import shutil
 import statistics
 import subprocess
 import time
@@ -49,7 +50,7 @@ was seen.
 """
 
 
-SIMULATED = {"seeds": "any", "copies": "copies", "points": "points"}
+SIMULATED = {"seeds": "any", "copies": "copies", "points": "points", "stalls": "stalls"}
 """What names the simulator as the finder of a bug, and the fault profile in which it runs."""
 
 
@@ -190,6 +191,8 @@ def _missing(rows: Sequence[Row]) -> Iterator[tuple[Row, int, str]]:
 
 
 def _commit() -> str:
+    if shutil.which("git") is None:
+        return "unknown"
     command = ["git", "-C", str(TABLE.parent), "rev-parse", "--short=9", "HEAD"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     return done.stdout.strip() if done.returncode == 0 else "unknown"

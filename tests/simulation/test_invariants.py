@@ -14,6 +14,8 @@ from raft_engine.types.membership import encode_membership, uniform
 from raft_engine.types.vote import Vote
 from tests.simulation.running import go_on
 
+pytestmark = pytest.mark.slow
+
 
 def restarted(simulation, node):
     simulation.crash(node, power=False)

@@ -48,6 +48,7 @@ def is_there(by: str) -> bool:
     return kind in {*SIMULATED, "trace"}
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(8)
 @puts_a_bug_into_the_source
 @pytest.mark.parametrize("name", QUICK)

@@ -32,6 +32,8 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raftctl.checks.recovery import Choice, Report, choose, read_report
 from tests.skips import does_not_apply
 
+pytestmark = pytest.mark.slow
+
 NEW_ID = "e" * 32
 FIRST = make_entry(Term(0), NOBODY, LogIndex(1), EntryKind.MEMBERSHIP, b"")
 """Stands for the first configuration, which no leader wrote."""

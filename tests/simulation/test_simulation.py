@@ -26,6 +26,7 @@ REGRESSIONS = [
 HASH = "from raft_engine.testing.fault_profile import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(6)
 @pytest.mark.parametrize("seed", range(6))
 def test_nothing_impossible_happens_under_faults(seed):
@@ -34,7 +35,7 @@ def test_nothing_impossible_happens_under_faults(seed):
     assert simulation.acknowledged
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1040, 1044))
 def test_nothing_impossible_happens_while_members_change_and_lose_their_disks(seed):
     simulation = Simulation(seed, nodes=3, faults=MEMBERSHIP, spares=2)
@@ -42,13 +43,21 @@ def test_nothing_impossible_happens_while_members_change_and_lose_their_disks(se
     assert simulation.acknowledged
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(14)
 @pytest.mark.parametrize("seed", range(1, 15))
 def test_nothing_impossible_happens_while_directories_are_copied_and_machines_cloned(seed):
     assert simulate(seed, 10.0, profile="copies").acknowledged
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_writes_resume_while_disks_hang_and_large_packets_are_lost(seed):
+    assert simulate(seed, 15.0, profile="stalls").acknowledged
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_stale(seed):
     """Between two heartbeats no node's lease is over, so no node campaigns for it; the checkers see
@@ -61,20 +70,21 @@ def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_s
     assert {1} == {node.engine.state.term for node in simulation.nodes.values() if node.engine is not None}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_seed_that_once_failed_passes(seed):
     number, _, profile = seed.partition(":")
     assert simulate(int(number), 57.0, profile=profile or "any").acknowledged
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(30)
 @pytest.mark.parametrize("seed", range(2000, 2030))
 def test_nothing_impossible_happens_in_any_profile(seed):
     simulate(seed, 20.0)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     hashes = {
         subprocess.run(
@@ -90,6 +100,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     assert len(hashes) == 1
 
 
+@pytest.mark.slow
 def test_a_calm_cluster_has_no_fault_at_all():
     simulation = Simulation(1, faults=CALM)
     simulation.run(5)
@@ -97,7 +108,7 @@ def test_a_calm_cluster_has_no_fault_at_all():
     assert 0 == sum(simulation.chaos.counts.values())
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_fault_that_is_left_out_leaves_the_serials_of_the_others_as_they_are():
     before = simulate(3, 5.0).chaos.happened
     first = next(fault for fault in before if fault.kind not in {"drop", "duplicate", "reorder"})
@@ -107,7 +118,7 @@ def test_a_fault_that_is_left_out_leaves_the_serials_of_the_others_as_they_are()
     assert earlier == after[: len(earlier)]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_watcher_sees_every_event_with_what_came_of_it():
     seen = []
     simulate(5, 3.0, watch=lambda node, event, commands, now: seen.append((type(event).__name__, now)))
@@ -121,6 +132,7 @@ def test_the_profiles_together_have_every_kind_of_fault():
         assert any(getattr(faults, name) > 0 for faults in rates), name
 
 
+@pytest.mark.slow
 def test_a_campaign_says_what_was_not_met(capsys):
     assert 1 == main(["--seeds", "1..1", "--seconds", "1", "--every-kind", "--virtual-hours", "1"])
     output = capsys.readouterr()

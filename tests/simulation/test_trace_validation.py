@@ -25,14 +25,17 @@ def runs():
     return [record(seed, 300) for seed in SEEDS]
 
 
+@pytest.mark.slow
 def test_every_event_that_changes_a_node_is_a_step_that_is_known(runs):
     assert not [line for run in runs for line in run.lines if line.step == "Nothing"]
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace(runs):
     assert runs[0] == record(SEEDS[0], 300)
 
 
+@pytest.mark.slow
 def test_recording_ends_at_its_limit():
     recorder = TraceRecorder(25)
     Simulation(3, faults=CALM, watch=recorder.watch).run(2, heal=False)
@@ -57,7 +60,7 @@ def test_the_bugs_whose_traces_are_hunted_are_known():
     assert set(BUGS) <= {bug.name for bug in KNOWN_BUGS}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @needs_java
 def test_a_rejected_run_is_shown_with_the_line_where_it_stops(runs):
     lines = list(runs[0].lines)

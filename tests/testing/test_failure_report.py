@@ -27,7 +27,7 @@ def campaign(name, options):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @puts_a_bug_into_the_source
 @pytest.mark.parametrize(
     ("name", "seed"),
@@ -81,6 +81,7 @@ def run(schedule, watch):
     simulation.run(schedule.seconds, heal=schedule.heal)
 
 
+@pytest.mark.slow
 def test_a_simulation_of_ones_own_is_explained_by_the_faults_that_matter():
     report = explain(run, Schedule(1, 20.0), budget_s=20)
     crashes = [fault.kind for fault in report.minimised.failure.happened]
@@ -89,9 +90,9 @@ def test_a_simulation_of_ones_own_is_explained_by_the_faults_that_matter():
     assert "its process is killed" in report.chart
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_the_documented_simulation_of_ones_own_runs():
-    page = (ROOT / "docs" / "extending.md").read_text("utf-8")
+    page = (ROOT / "docs" / "api-testing.md").read_text("utf-8")
     (block,) = [
         block for block in re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL) if "explain(" in block
     ]
@@ -100,6 +101,7 @@ def test_the_documented_simulation_of_ones_own_runs():
     assert names["report"] is None
 
 
+@pytest.mark.slow
 def test_what_passes_needs_no_explanation():
     assert explain(run, Schedule(1, 0.01), budget_s=1) is None
 
@@ -118,6 +120,7 @@ def test_serials_are_written_as_ranges():
     assert frozenset() == parse_numbers("none")
 
 
+@pytest.mark.slow
 def test_a_seed_that_passes_says_so(capsys):
     assert 0 == main(["--seed", "3", "--seconds", "2", "--without", "4000000..4000009"])
     assert "seed 3 passes\n" == capsys.readouterr().out

@@ -212,6 +212,7 @@ def _fits(order: tuple[Operation, ...]) -> bool:
     return True
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.1, 0.3]))
 @settings(max_examples=60, deadline=None)
 def test_whatever_a_register_answers_passes(seed, open_share):
@@ -219,6 +220,7 @@ def test_whatever_a_register_answers_passes(seed, open_share):
     assert verdict.ok, verdict
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.3]))
 @settings(max_examples=examples(150), deadline=None)
 def test_a_changed_answer_is_judged_as_by_trying_every_order(seed, open_share):
@@ -236,6 +238,7 @@ def test_a_changed_answer_is_judged_as_by_trying_every_order(seed, open_share):
     assert brute_force(history) == check(history).ok
 
 
+@pytest.mark.slow
 def test_ten_thousand_operations_of_twenty_keys_take_little_work():
     history = random_history(random.Random(1), 10_000, 20, 10, 0.02)
     assert check(history, work_max=20_000).ok

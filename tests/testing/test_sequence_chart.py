@@ -12,6 +12,8 @@ from raft_engine.testing.sim.sequence_chart import Recorder, chart
 from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.ids import PeerId
 
+pytestmark = pytest.mark.slow
+
 
 def drawn(seconds, faults=CALM, nodes=3, rows=100_000):
     recorder = Recorder(rows)
@@ -54,7 +56,7 @@ def test_crashes_losses_and_cut_links_are_rows_of_their_own():
     assert "x" in next(line for line in text.splitlines() if "a message is lost" in line)[12:36]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 @pytest.mark.parametrize("nodes", [7, 5, 3, 1])
 def test_it_is_at_most_120_columns_wide(nodes):
     text = drawn(4, Faults(crashes_per_s=1, triggers_per_s=3), nodes)

@@ -14,6 +14,8 @@ from raft_engine.testing.simulator import CALM, Simulation
 from tests.messages import mentions
 from tests.simulation.running import follower, go_on, leader
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["follower", "leader"]  # fixtures
 RARE = 1e-9
 """Often enough for nodes to tell their starts, too rare to happen."""
@@ -85,7 +87,6 @@ def test_the_original_is_the_older_one_once_its_copy_has_taken_part(simulation, 
     assert (False, False) == (follower.is_outdated, follower.takes_no_part)
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_early", [True, False])
 def test_a_copy_elects_no_leader_that_lacks_what_only_it_and_a_dead_leader_had(simulation, follower, is_early):
     leader = simulation.leader()
@@ -119,7 +120,6 @@ def test_a_copy_of_a_wiped_node_asks_the_first_members(simulation, follower):
     assert not follower.takes_no_part
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("node_id", [1, 2, 3])
 def test_no_member_hears_a_clone(simulation, node_id):
     original = simulation.nodes[node_id]

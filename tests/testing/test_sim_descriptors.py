@@ -27,7 +27,7 @@ def test_the_stores_get_descriptors_when_the_rest_of_the_process_has_taken_all()
     assert [*range(FIRST + COUNT + 1, LIMIT)] == [descriptors.open("file", 0) for _ in range(LIMIT - FIRST - COUNT - 1)]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_cluster_whose_processes_lack_descriptors_loses_nothing_and_no_engine_ends():
     simulation = Simulation(4, faults=replace(CALM, starvations_per_s=2.0, resets_per_s=0.5, triggers_per_s=2.0))
     simulation.run(15)
@@ -36,6 +36,7 @@ def test_a_cluster_whose_processes_lack_descriptors_loses_nothing_and_no_engine_
     assert "engine_failed" not in simulation.counters
 
 
+@pytest.mark.slow
 def test_without_a_descriptor_a_node_connects_to_no_other_and_keeps_its_connections():
     simulation = Simulation(1, faults=replace(CALM, starvations_per_s=1e-9))
     simulation.run(2, heal=False)

@@ -10,6 +10,8 @@ from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.simulation.running import follower, go_on, leader, simulation
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["follower", "leader", "simulation"]  # fixtures
 
 
@@ -39,7 +41,7 @@ def test_an_isolated_node_has_not_returned(simulation, follower):
     assert 0 == simulation.returns.completed.total()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_an_older_copy_counts_when_it_has_caught_up():
     simulation = Simulation(2, faults=Faults(rollbacks_per_s=3, crashes_per_s=0))
     simulation.run(30)
@@ -48,7 +50,7 @@ def test_an_older_copy_counts_when_it_has_caught_up():
     assert returns.begun[OLDER_COPY] == returns.completed[OLDER_COPY] + returns.overtaken[OLDER_COPY]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_campaign_of_rejoins_ends_when_enough_are_back_by_every_way(capsys):
     assert 0 == main(["--rejoins", "12", "--seeds", "5", "--seconds", "40"])
     output = capsys.readouterr().out
@@ -58,7 +60,7 @@ def test_a_campaign_of_rejoins_ends_when_enough_are_back_by_every_way(capsys):
     assert sum(back) >= 12
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_node_whose_time_of_day_went_back_between_two_wipes_comes_back_and_keeps_both(simulation, follower):
     for times in (1, 2):
         simulation.operators.rejoin(follower, simulation.leader(), lambda: None, simulation.chaos.dice(times))

@@ -12,6 +12,8 @@ from raft_engine.testing.simulator import Faults, Simulation
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
+pytestmark = pytest.mark.slow
+
 CONFIG = Config(snapshot_logs_since_last=40, max_in_snapshot_log_to_keep=5)
 FAULTS = Faults(crashes_per_s=0.5, power_losses_per_s=0.3, triggers_per_s=2, writes_per_s=40)
 
@@ -99,7 +101,7 @@ def test_a_snapshot_that_is_not_the_state_is_found():
     assert "state machine safety" == failed.value.promise
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_result_that_depends_on_more_than_the_entry_is_found_and_explained():
     def again(schedule, watch):
         Moody.moods = 0

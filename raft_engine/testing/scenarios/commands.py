@@ -3,7 +3,7 @@ A function gets the cluster and the rest of the line. The cluster records the ev
 that only shows something adds its own lines.
 
 The docstring of a command is `usage: meaning`, for `--words` and error messages.
-docs/internals/scenarios.md explains the commands to users.
+docs/internals/scenarios.md explains the files to users.
 Source: etcd `rafttest/interaction_env_handler*.go`.
 """
 
@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from inspect import isfunction
+from itertools import permutations, product
 
 import msgspec
 
@@ -274,10 +276,8 @@ def apply(cluster: Cluster, words: Words) -> None:
 def partition(cluster: Cluster, words: Words) -> None:
     """partition 1 2 | 3: block all messages between the groups."""
     groups = [[_actor(cluster, word).number for word in group.split()] for group in " ".join(words).split("|")]
-    for one in groups:
-        for other in groups:
-            if one is not other:
-                cluster.cut |= {(sender, target) for sender in one for target in other}
+    for one, other in permutations(groups, 2):
+        cluster.cut.update(product(one, other))
 
 
 def cut(cluster: Cluster, words: Words) -> None:
@@ -332,7 +332,11 @@ def restart(cluster: Cluster, words: Words) -> None:
 
 
 def wipe(cluster: Cluster, words: Words) -> None:
-    """wipe N until=INDEX|blank|keep=K: remove data of a stopped node, see below."""
+    """wipe N until=INDEX|blank|keep=K: remove data of a stopped node.
+
+    With `until`, the node keeps its vote and recovers until it holds that entry. `blank` gives it a new
+    incarnation. `keep` simulates an old copy of the disk, with only the first K entries.
+    """
     line = _read(words, flags=["blank"], options=["until", "keep"], plain=1)
     actor = _stopped(cluster, line.plain[0])
     if "keep" in line.options:
@@ -541,6 +545,19 @@ def _describe_progress(progress: Progress, now: float) -> str:
     return " ".join(words) + " armed" * progress.is_armed(now)
 
 
+def members(cluster: Cluster, words: Words) -> None:
+    """members [N …]: show each node's effective configuration, and the committed one if it
+    differs.
+    """
+    for actor in _actors(cluster, words):
+        if actor.engine is None:
+            continue
+        metrics = actor.engine.metrics(cluster.time(actor))
+        now, committed = metrics.membership, metrics.committed_membership
+        note = "" if now == committed else f", committed: {short(committed.log_id)} {committed.membership}"
+        cluster.say(f"{actor.number}: {short(now.log_id)} {now.membership}{note}")
+
+
 def log(cluster: Cluster, words: Words) -> None:
     """log [N …]: show the entries as term, index and (data)."""
     for actor in _actors(cluster, words):
@@ -555,19 +572,6 @@ def _describe_entry(entry: Entry) -> str:
         return f"{short(entry.log_id)}(config)"
     data = bytes(entry.data).decode(errors="replace").rstrip(".")
     return short(entry.log_id) + (f"({data})" if data else "")
-
-
-def members(cluster: Cluster, words: Words) -> None:
-    """members [N …]: show each node's effective configuration, and the committed one if it
-    differs.
-    """
-    for actor in _actors(cluster, words):
-        if actor.engine is None:
-            continue
-        metrics = actor.engine.metrics(cluster.time(actor))
-        now, committed = metrics.membership, metrics.committed_membership
-        note = "" if now == committed else f", committed: {short(committed.log_id)} {committed.membership}"
-        cluster.say(f"{actor.number}: {short(now.log_id)} {now.membership}{note}")
 
 
 def flights(cluster: Cluster, words: Words) -> None:
@@ -596,52 +600,11 @@ KINDS = (
 )
 """The first word of every message."""
 
+# Every public function above is a word of the language.
 WORDS: dict[str, Callable[[Cluster, Words], None]] = {
-    word.__name__: word
-    for word in (
-        nodes,
-        given,
-        disk,
-        machine,
-        advance,
-        sleep,
-        jump,
-        run,
-        settle,
-        deliver,
-        again,
-        drop,
-        flush,
-        apply,
-        partition,
-        cut,
-        lose,
-        forget,
-        heal,
-        crash,
-        restart,
-        wipe,
-        campaign,
-        propose,
-        write,
-        read,
-        heartbeat,
-        snapshot,
-        purge,
-        transfer,
-        stepdown,
-        arm,
-        disarm,
-        barrier,
-        learner,
-        unlearn,
-        voters,
-        switch,
-        status,
-        members,
-        log,
-        flights,
-    )
+    name: word
+    for name, word in globals().items()
+    if isfunction(word) and word.__module__ == __name__ and not name.startswith("_")
 }
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from raft_engine.core.commands import AppendEntries, PurgeLog, ResetLog, SaveHardState, TruncateLog
 from raft_engine.core.state import Restored
+from raft_engine.storage.log.outline import memberships_in
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, Term
@@ -90,9 +91,5 @@ def restored_from(disk: DiskImage, machine: Machine, snapshot: SnapshotMeta | No
     for entry in disk.entries:
         if not runs or runs[-1][1] != entry.term:
             runs.append((entry.index, entry.term, entry.node_id))
-    memberships = tuple(
-        StoredMembership(entry.log_id, decode_membership(entry.data))
-        for entry in disk.entries
-        if entry.kind == EntryKind.MEMBERSHIP
-    )
+    memberships = tuple(memberships_in(disk.entries))
     return Restored(disk.hard_state, disk.purged, disk.last, tuple(runs), memberships, snapshot or NO_SNAPSHOT, machine.last)

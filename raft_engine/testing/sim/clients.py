@@ -239,17 +239,13 @@ class Clients:
             for index, key, value in self._simulation.checks.writes()
         ]
         self._fit_the_log()
-        for name, modes in (("stale", {"stale"}), ("other", {"index", "lease"})):
-            reads = [
-                StaleRead(
-                    (name, *((item.node, item.start_number) if name == "stale" else (number,))),
-                    item.key,
-                    item.result,
-                    item.index,
-                )
-                for number, item in enumerate(self.history)
-                if item.mode in modes
-            ]
+        stale, other = [], []
+        for number, item in enumerate(self.history):
+            if item.mode == "stale":
+                stale.append(StaleRead(("stale", item.node, item.start_number), item.key, item.result, item.index))
+            elif item.kind == "get":
+                other.append(StaleRead(("other", number), item.key, item.result, item.index))
+        for reads in (stale, other):
             verdict = check_stale(reads, writes)
             assert verdict.ok, f"client history: {verdict}"
         answered = [_as_operation(item) for item in self.history if item.mode != "stale"]

@@ -21,9 +21,11 @@ from raft_engine.testing.sim.node import Died, Machines, Notice, SimNode
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import Lineage, NodeId, PeerId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.messages import RESPONSES, Message
+from raft_engine.types.messages import RESPONSES, AppendRequest, Message, SnapshotChunk
 
 TRACE_LINES: Final = 400
+BLOCKED_MS: Final = 5000.0
+"""A packet that never passes blocks all later messages, until TCP gives up the connection after this time."""
 
 
 class SimCluster(ABC):
@@ -64,6 +66,18 @@ class SimCluster(ABC):
         """Do `action` after `delay_ms` of virtual time."""
         self._serial += 1
         heapq.heappush(self._queue, (self.now + delay_ms, self._serial, action))
+
+    def repeat(self, name: str, rate: float, action: Callable[[], None]) -> None:
+        """Run `action` about `rate` times a second until the faults end, at times from the random stream `name`."""
+        times = self.chaos.stream(name)
+
+        def happen() -> None:
+            if not self.chaos.is_over:
+                self.at(times.expovariate(rate) * 1000, happen)
+                action()
+
+        if rate > 0:
+            self.at(times.expovariate(rate) * 1000, happen)
 
     def _advance(self, until: float) -> None:
         queue = self._queue
@@ -109,10 +123,13 @@ class SimCluster(ABC):
         leading = [node for node in self.nodes.values() if node.engine is not None and node.engine.is_leader]
         return max(leading, key=lambda node: node.engine.term if node.engine else 0) if leading else None
 
+    def any_node(self, dice: random.Random) -> SimNode:
+        return self.nodes[NodeId(dice.randint(1, len(self.nodes)))]
+
     def choose_node(self, last_leader: NodeId, chance: random.Random) -> SimNode:
         """Return the node that a client asks: the last leader that it knows, or a random node."""
-        anybody = NodeId(chance.randint(1, len(self.nodes)))
-        return self.nodes[last_leader if chance.random() < 0.5 else anybody]
+        anybody = self.any_node(chance)
+        return self.nodes[last_leader] if chance.random() < 0.5 else anybody
 
     def boot(self, node: SimNode) -> None:
         """Start a process on the node's disk."""
@@ -214,4 +231,8 @@ class SimCluster(ABC):
             ):
                 other.feed(event)
 
+        if self.now < max(node.drops_large_until, self.nodes[target.node_id].drops_large_until):
+            is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
+            if is_large and (way := (node.node_id, target.node_id)) not in self.network.cut:
+                self.at(BLOCKED_MS, self.network.close([way]))
         self.network.send(self.faults, node.node_id, target.node_id, arrive)

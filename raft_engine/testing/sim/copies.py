@@ -18,7 +18,7 @@ Some operators put the original directory back after a node was started on its c
 participated by then, the original is outdated. Only the other voters know this, so all of them must
 have stored it durably.
 
-Source: docs/decisions/0017-which-process-counts.md.
+Source: docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from functools import partial
 from typing import Final
 
 from raft_engine.errors import RaftError
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
@@ -37,7 +38,6 @@ from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
-from raft_engine.types.ids import NodeId
 
 NUMBERS_EACH: Final = 1_000_000
 """The range of file numbers that each copy has to itself."""
@@ -54,6 +54,7 @@ class Copies:
     def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns) -> None:
         self._clients, self._operators, self._returns = clients, operators, returns
         self._simulation = simulation
+        self._some = simulation.any_node
         self._chance = simulation.chaos.stream("copies")
         self._copies = 0
         self._clones = 0
@@ -79,11 +80,9 @@ class Copies:
         if not self._is_sound(node) or node.engine is None:
             return
         leader = self._simulation.leader()
-        moment = (
-            WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
-            if worst and leader is not None and leader is not node
-            else None
-        )
+        moment = None
+        if worst and leader is not None and leader is not node:
+            moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
         in_order = stops and self._stop_in_order(node)
         image, me = self._copied(node), node.me
         if node.engine is None:
@@ -121,10 +120,7 @@ class Copies:
             return
         if node.takes_no_part and node.previous_disk is original:
             simulation.note("original_put_back", f"{node.me} before its copy participated")
-            simulation.stop(node)
-            node.hold(original)
-            node.takes_no_part, node.previous_disk = False, None
-            simulation.boot(node)
+            self._go_back(node, original)
         elif leader is not None and leader is not node and self._may_be_outdated(node):
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
             simulation.at(400.0, lambda: self._outdate(node, image, original, moment))
@@ -187,6 +183,13 @@ class Copies:
         node.hold(image)
         node.takes_no_part = True
         self._simulation.record(node, Wiped("copied", image.durable.last), [])
+
+    def _go_back(self, node: SimNode, original: SavedDisk) -> None:
+        """Restart a node on the directory that its copy has replaced."""
+        self._simulation.stop(node)
+        node.hold(original)
+        node.forget_copy()
+        self._simulation.boot(node)
 
     def _stop_in_order(self, node: SimNode) -> bool:
         """Stop a node after it has written everything. Return whether the node stopped in this way."""
@@ -254,17 +257,12 @@ class Copies:
         if node.engine is not None:
             self._simulation.stop(node)
         node.start_number += 1
-        node.open_process()
-        is_undone = False
-        try:
-            data_dir = node.open(stores=False, starts=False)
+
+        def undo(data_dir: DataDir) -> None:
             data_dir.restore_retired(name)
             node.forget_promises(read_hard_state(DATA, node.files)[0])
-            data_dir.close()
-            is_undone = True
-        except (RaftError, OSError, ProcessEnds) as error:
-            self._simulation.note("undo_refused", f"{node.me} {error}")
-        node.end()
+
+        is_undone = self._run_offline(node, undo, "undo_refused")
         self._simulation.boot(node)
         return is_undone
 
@@ -305,10 +303,7 @@ class Copies:
                 continue
             if confirming.is_fenced and node.previous_disk is not None:
                 simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
-                simulation.stop(node)
-                node.hold(node.previous_disk)
-                node.takes_no_part, node.previous_disk = False, None
-                simulation.boot(node)
+                self._go_back(node, node.previous_disk)
             elif (
                 not confirming.is_fenced
                 and simulation.leader() is None
@@ -325,29 +320,29 @@ class Copies:
         these copies are the newest.
         """
         self._simulation.stop(node)
-        node.open_process()
-        try:
-            data_dir = node.open(stores=False, starts=False)
-            data_dir.accept_copy()
-            data_dir.close()
+        if self._run_offline(node, DataDir.accept_copy, "accept_failed"):
             node.takes_no_part = False
-        except (RaftError, OSError, ProcessEnds) as error:
-            self._simulation.note("accept_failed", f"{node.me} {error}")
-        node.end()
         self._simulation.boot(node)
 
     def fence_put_back(self, node: SimNode) -> None:
         """Exclude a leader that was restored from memory and died before it noticed. Its next
         process cannot notice, so an operator has to fence the node.
         """
+        self._run_offline(node, lambda data_dir: data_dir.fence("its machine was restored from memory"), "fence_failed")
+
+    def _run_offline(self, node: SimNode, command: Callable[[DataDir], None], failure: str) -> bool:
+        """Run a command on the directory of a stopped node, and return whether it succeeded. If not, note `failure`."""
         node.open_process()
         try:
             data_dir = node.open(stores=False, starts=False)
-            data_dir.fence("its machine was restored from memory")
+            command(data_dir)
             data_dir.close()
         except (RaftError, OSError, ProcessEnds) as error:
-            self._simulation.note("fence_failed", f"{node.me} {error}")
-        node.end()
+            self._simulation.note(failure, f"{node.me} {error}")
+            return False
+        finally:
+            node.end()
+        return True
 
     def _begin_anew(self, node: SimNode) -> None:
         leader = self._simulation.leader()
@@ -398,10 +393,6 @@ class Copies:
             and bool(configs)
             and away < min([1 if alone else len(nodes), *((len(config) - 1) // 2 for config in configs)])
         )
-
-    def _some(self, dice: random.Random) -> SimNode:
-        nodes = self._simulation.nodes
-        return nodes[NodeId(dice.randint(1, len(nodes)))]
 
 
 def _recovers(node: SimNode) -> bool:

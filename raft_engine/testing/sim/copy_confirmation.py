@@ -4,7 +4,7 @@ the copy may lack.
 `CopiedDirectory` decides why a node is excluded, and how to answer and judge, as in a real node.
 Here, questions and answers pass through the simulated network, so anything may happen between two
 answers.
-Source: docs/decisions/0017-which-process-counts.md; `lifecycle/copied_directory`.
+Source: docs/internals/design.md; `lifecycle/copied_directory`.
 """
 
 from __future__ import annotations

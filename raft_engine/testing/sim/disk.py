@@ -14,7 +14,7 @@ synced yet.
                             (Rebello et al.,
                         "Can Applications Recover from fsync Failures?", ATC 2020)
 
-When the power fails, any part of that list may have reached the disk. `crash_states` tries
+When the power fails, any part of that list may have reached the disk. `losses` tries
 prefixes, single changes kept or lost, data without names, names without data, files of the right
 size without their content, and writes torn at every sector.
 
@@ -180,7 +180,7 @@ class Tree:
 
 
 class SimDisk:
-    """The content of one machine's disk. `record` keeps every step, for `crash_states`."""
+    """The content of one machine's disk. `record` keeps every step in `journal`."""
 
     def __init__(self, *, capacity_bytes: int | None = None, record: bool = False) -> None:
         """Begin with an empty disk.
@@ -681,22 +681,13 @@ def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
     yield "sizes without content", [_emptied(change) for change in pending]
     for number, change in enumerate(pending):
         if isinstance(change, Write):
+            earlier, later = pending[:number], pending[number + 1 :]
             for at in _tears(change):
                 head, tail = _torn(change, at)
-                yield f"change {number} torn: its first {at} bytes", [*pending[:number], head]
+                yield f"change {number} torn: its first {at} bytes", [*earlier, head]
                 yield f"only the first {at} bytes of change {number}", [head]
-                yield (
-                    f"change {number} torn: its first {at} bytes, and all later ones",
-                    [
-                        *pending[:number],
-                        head,
-                        *pending[number + 1 :],
-                    ],
-                )
-                yield (
-                    f"change {number} torn: without its first {at} bytes",
-                    [*pending[:number], tail, *pending[number + 1 :]],
-                )
+                yield f"change {number} torn: its first {at} bytes, and all later ones", [*earlier, head, *later]
+                yield f"change {number} torn: without its first {at} bytes", [*earlier, tail, *later]
 
 
 def _tears(write: Write) -> range:

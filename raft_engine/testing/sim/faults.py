@@ -51,7 +51,9 @@ KINDS: Final = (
 PAIRS: Final = tuple(combinations(sorted(KINDS), 2))
 COPY_KINDS: Final = ("copied_directory", "copied_cluster", "clone", "undone_wipe", "suspension", "resumed_memory")
 """What operators do to directories and machines (`sim/copies`)."""
-COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors")
+STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_packet_loss")
+"""The faults of `sim/stalls`. They share the stream of the first."""
+COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS)
 """These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
@@ -154,6 +156,10 @@ class Faults:
     """Reads by clients."""
     durable_share: float = 0.0
     """The share of nodes whose key-value store is on disk, so that their snapshots are checkpoints."""
+    stalls_per_s: float = 0.0
+    """For many seconds, a disk hangs, disks take seconds for each call, or a node's links drop large
+    packets. Writes must resume meanwhile, so other faults should be rare.
+    """
 
     @property
     def exchanges_starts(self) -> bool:

@@ -15,7 +15,7 @@ from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Result
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
-from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.files import Files, open_file, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.storage.memory import HeldBytes
 from raft_engine.storage.snapshot_format import encode_snapshot, read_chunks, read_meta
@@ -99,12 +99,9 @@ class FileStore(MemoryStore, SendsFile):
         writing = self._path.with_name("writing")
         if files.exists(writing):
             files.unlink(writing)
-        descriptor = files.open(writing, create=True)
-        try:
+        with open_file(files, writing, create=True) as descriptor:
             files.pwrite(descriptor, data, 0)
             files.fsync(descriptor)
-        finally:
-            files.close(descriptor)
         files.rename(writing, self._path)
         self._written = self.last_applied
         return len(data)

@@ -4,7 +4,7 @@ simulated message.
 Each start of a node (a boot) has an identity. A node accepts an unknown boot only after the same
 boot has answered at the member's address. It refuses a boot that does not descend from the newest
 known boot (`transport/rollback_detection`). As in a real node, the known boots reach the disk a
-little later, so a crash may lose them. Source: docs/decisions/0017-which-process-counts.md, rules 2
+little later, so a crash may lose them. Source: docs/internals/design.md, rules 2
 and 3; `transport/listener`, `transport/dialing`.
 """
 

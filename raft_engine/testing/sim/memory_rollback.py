@@ -12,7 +12,7 @@ everything that the leader held. Followers are not tested separately, because a 
 detected in the same way as an older disk.
 
 The entries that such a leader writes before it stops are not compared with the entries that it
-lacks. They must never be committed. Source: docs/decisions/0017-which-process-counts.md, rule 6.
+lacks. They must never be committed. Source: docs/internals/design.md, rule 6.
 """
 
 from __future__ import annotations

@@ -18,12 +18,12 @@ from __future__ import annotations
 import errno
 import random
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from raft_engine.core.events import (
     AllowNextRevertRequested,
     ElectRequested,
-    Event,
     HeartbeatRequested,
     PeerLost,
     PurgeLogRequested,
@@ -37,23 +37,21 @@ from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.two_slots import SLOT_BYTES
 from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
-from raft_engine.testing.sim.copies import Copies
+from raft_engine.testing.sim.copies import Action, Copies
 from raft_engine.testing.sim.disk import Tree
 from raft_engine.testing.sim.faults import slot_of
 from raft_engine.testing.sim.network import both_ways
-from raft_engine.testing.sim.node import DATA, SimNode, Wiped
+from raft_engine.testing.sim.node import DATA, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
-from raft_engine.types.ids import LogIndex, NodeId, Ticket
-from raft_engine.types.outcomes import Outcome
+from raft_engine.testing.sim.stalls import Stalls
+from raft_engine.types.ids import LogIndex, NodeId
 
 SKEW_MAX: Final = 0.04
 JUMP_MS_MAX: Final = 1000.0
 WALL_JUMP_MS_MAX: Final = 3_600_000.0
 STARVATION_MS_MAX: Final = 2500.0
 TAKE_AGAIN_MS: Final = 20.0
-
-Action = Callable[[int, random.Random], None]
 
 
 class Nemesis:
@@ -64,6 +62,7 @@ class Nemesis:
     ) -> None:
         self._clients, self._operators, self._returns, self._copies = clients, operators, returns, copies
         self._simulation = simulation
+        self._some = simulation.any_node
         self._ambushes = simulation.chaos.stream("ambush")
 
     def begin(self) -> None:
@@ -72,9 +71,9 @@ class Nemesis:
             ("crash", faults.crashes_per_s, self._crash),
             ("power_loss", faults.power_losses_per_s, self._power_loss),
             ("crash_at_disk_call", faults.disk_crashes_per_s, self._crash_at_disk_call),
-            ("io_error", faults.disk_errors_per_s / 3, self._io_error),
-            ("no_space", faults.disk_errors_per_s / 3, self._no_space),
-            ("sync_error", faults.disk_errors_per_s / 3, self._sync_error),
+            ("io_error", faults.disk_errors_per_s / 3, partial(self._break, kind="io_error", number=errno.EIO)),
+            ("no_space", faults.disk_errors_per_s / 3, partial(self._break, kind="no_space", number=errno.ENOSPC)),
+            ("sync_error", faults.disk_errors_per_s / 3, partial(self._break, kind="sync_error", number=errno.EBADF)),
             ("slow_disk", faults.slow_disks_per_s, self._slow_disk),
             ("bit_rot", faults.rot_per_s, self._rot),
             ("rollback", faults.rollbacks_per_s, self._rollback),
@@ -96,28 +95,16 @@ class Nemesis:
             ("ambush", faults.coups_per_s, self._coup),
             *self._copies.plan(self.may_be_put_back),
             ("no_descriptors", faults.starvations_per_s, self._starve),
+            ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
         ]
         for name, rate, action in plan:
-            if rate > 0:
-                self._schedule(name, rate, action)
+            self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))
 
-    def _schedule(self, name: str, rate: float, action: Action) -> None:
-        simulation, chaos = self._simulation, self._simulation.chaos
-        times, slot = chaos.stream(f"times of {name}"), slot_of(name)
-
-        def happen() -> None:
-            if chaos.is_over:
-                return
-            simulation.at(times.expovariate(rate) * 1000, happen)
-            serial = chaos.due(slot)
-            if serial is not None:
-                action(serial, chaos.dice(serial))
-
-        simulation.at(times.expovariate(rate) * 1000, happen)
-
-    def _some(self, dice: random.Random) -> SimNode:
-        nodes = self._simulation.nodes
-        return nodes[NodeId(dice.randint(1, len(nodes)))]
+    def _inject(self, slot: int, action: Action) -> None:
+        """Carry out the next fault of a kind, unless the schedule leaves it out."""
+        serial = self._simulation.chaos.due(slot)
+        if serial is not None:
+            action(serial, self._simulation.chaos.dice(serial))
 
     def _some_or_leader(self, dice: random.Random, share: float) -> SimNode:
         """Choose a node, the leader more often than others."""
@@ -160,12 +147,8 @@ class Nemesis:
         simulation = self._simulation
         if simulation.chaos.is_over or simulation.faults.ambush == 0 or self._ambushes.random() >= simulation.faults.ambush:
             return
-        delay, back, power, start_number = (
-            self._ambushes.random() * 10,
-            self._ambushes.random() * 50,
-            self._ambushes.random(),
-            node.start_number,
-        )
+        delay, back, power = self._ambushes.random() * 10, self._ambushes.random() * 50, self._ambushes.random()
+        start_number = node.start_number
         serial = simulation.chaos.due(slot_of("vote_ambush"))
         if serial is None:
             return
@@ -223,15 +206,6 @@ class Nemesis:
         node, lasts = self._some(dice), 300 + dice.random() * 2000
         node.slow_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
-
-    def _io_error(self, serial: int, dice: random.Random) -> None:
-        self._break(serial, dice, "io_error", errno.EIO)
-
-    def _no_space(self, serial: int, dice: random.Random) -> None:
-        self._break(serial, dice, "no_space", errno.ENOSPC)
-
-    def _sync_error(self, serial: int, dice: random.Random) -> None:
-        self._break(serial, dice, "sync_error", errno.EBADF)
 
     def _break(self, serial: int, dice: random.Random, kind: str, number: int) -> None:
         node = self._some(dice)
@@ -293,14 +267,10 @@ class Nemesis:
             is_same = is_same and node.engine is not None and node.engine.state.effective.log_id == known
             if not is_same or lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
                 return
-            if node.engine is not None:
-                self._simulation.crash(node, power=True, how="stopped")
+            self._simulation.crash(node, power=True, how="stopped")
             node.disk.visible, node.disk.durable = image.copy(), image
             node.disk.pending.clear()
-            node.durable = promised.copy()
-            node.view = promised.copy()
-            node.unreported.clear()
-            node.unreported.extend(unreported)
+            node.hold(SavedDisk(node.disk, promised, unreported, me))
             self._simulation.note_fault(serial, "rollback", node.me, f" loses {lost} entries")
             self._returns.begin(node, OLDER_COPY)
             self._simulation.record(node, Wiped("rolled_back", promised.last), [])
@@ -363,6 +333,11 @@ class Nemesis:
 
         simulation.at(lasts, end)
 
+    def _repair_links(self, repairs: list[Callable[[], None]]) -> None:
+        for repair in repairs:
+            repair()
+        self._simulation.reconnect_all()
+
     def _reset(self, serial: int, dice: random.Random) -> None:
         """End all or some connections of a node. Both sides notice it, or only one."""
         simulation = self._simulation
@@ -383,9 +358,6 @@ class Nemesis:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def _ask(self, node: SimNode, make: Callable[[Ticket], Event], then: Callable[[Outcome], None] | None = None) -> None:
-        self._operators.ask(node, make, then)
-
     def _election(self, serial: int, dice: random.Random) -> None:
         node, pre_vote, to = self._some(dice), dice.random() < 0.5, self._some(dice).me.node_id
         roll = dice.random()
@@ -393,18 +365,18 @@ class Nemesis:
             return
         if roll < 0.6:
             self._simulation.note_fault(serial, "election", node.me, f", pre-vote: {pre_vote}")
-            self._ask(node, lambda ticket: ElectRequested(ticket, pre_vote, 500.0))
+            self._operators.ask(node, lambda ticket: ElectRequested(ticket, pre_vote, 500.0))
         elif roll < 0.8:
-            self._ask(node, lambda ticket: HeartbeatRequested(ticket, 500.0))
+            self._operators.ask(node, lambda ticket: HeartbeatRequested(ticket, 500.0))
         else:
-            self._ask(node, lambda ticket: AllowNextRevertRequested(ticket, to, dice.random() < 0.5, 1000.0))
+            self._operators.ask(node, lambda ticket: AllowNextRevertRequested(ticket, to, dice.random() < 0.5, 1000.0))
 
     def _transfer(self, serial: int, dice: random.Random) -> None:
         node, to, is_cut = self._simulation.leader() or self._some(dice), self._some(dice).me.node_id, dice.random() < 0.3
         if node.engine is None or to == node.me.node_id:
             return
         self._simulation.note_fault(serial, "transfer", node.me, f" to {to}")
-        self._ask(node, lambda ticket: TransferLeaderRequested(ticket, to, 500.0))
+        self._operators.ask(node, lambda ticket: TransferLeaderRequested(ticket, to, 500.0))
         if is_cut:  # the new leader is cut off at the same time
             self._simulation.at(700.0, self._simulation.network.close(both_ways(to, [node.me.node_id])))
 
@@ -414,9 +386,9 @@ class Nemesis:
             return
         upto = LogIndex(node.machine.last_applied.index)
         if is_purge:
-            self._ask(node, lambda ticket: PurgeLogRequested(ticket, upto, strict, 500.0))
+            self._operators.ask(node, lambda ticket: PurgeLogRequested(ticket, upto, strict, 500.0))
         else:
-            self._ask(node, lambda ticket: SnapshotRequested(ticket, 500.0))
+            self._operators.ask(node, lambda ticket: SnapshotRequested(ticket, 500.0))
         self._simulation.note_fault(serial, "snapshot_and_purge", node.me, f" purge: {is_purge}")
 
     # -- operators, at bad moments -----------------------------------------------------------------
@@ -438,10 +410,7 @@ class Nemesis:
         pairs = {pair for number in away for pair in both_ways(number, simulation.nodes)}
         repairs: list[Callable[[], None]] = []
 
-        def repair() -> None:
-            for each in repairs:
-                each()
-            simulation.reconnect_all()
+        repair = partial(self._repair_links, repairs)
 
         def wiped() -> None:
             if leader.engine is not None and not leader.under_repair:
@@ -485,19 +454,16 @@ class Nemesis:
         def strike() -> None:
             if handed_over:
                 wanted = rival.me.node_id
-                self._ask(leader, lambda ticket: TransferLeaderRequested(ticket, wanted, 500.0))
+                self._operators.ask(leader, lambda ticket: TransferLeaderRequested(ticket, wanted, 500.0))
                 simulation.at(dice.random() * 15, cut_off)
             else:
                 cut_off()
-                self._ask(rival, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=500.0))
+                self._operators.ask(rival, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=500.0))
             for step in range(40):
                 simulation.at(step * 10.0, lambda: self._clients.write(rival))
                 simulation.at(step * 10.0 + 5.0, lambda: self._clients.read(leader))
 
-        def repair() -> None:
-            for each in repairs:
-                each()
-            simulation.reconnect_all()
+        repair = partial(self._repair_links, repairs)
 
         simulation.at(dice.random() * 250, strike)
         simulation.at(900.0, repair)
@@ -517,7 +483,7 @@ class Nemesis:
         self._simulation.note_fault(serial, "contest", one.me, " and ", other.me, ", ", struck.me, " crashes")
 
         def elect(node: SimNode) -> None:
-            self._ask(node, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=0.0))
+            self._operators.ask(node, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=0.0))
 
         def back() -> None:
             simulation.restart(struck)

@@ -207,6 +207,9 @@ class SimNode:
         """An operator is working on the node, so nothing else starts it."""
         self.paused_until = 0.0
         self.slow_until = 0.0
+        self.drops_large_until = self.stalled_until = 0.0
+        self.stall_ms = 0.0
+        """How much longer each disk call takes, until `stalled_until`."""
         self.slowness = 1.0
         """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
         self.dice = simulation.chaos.stream(f"node {node_id}" + f" clone {clone}" * bool(clone))
@@ -315,7 +318,7 @@ class SimNode:
     def repair(self) -> None:
         """Repair the machine. The data on its disk stay as they are."""
         self._die_at_call = self._disk_error = None
-        self.paused_until = self.slow_until = 0.0
+        self.paused_until = self.slow_until = self.drops_large_until = self.stalled_until = 0.0
         self.under_repair = False
 
     def _before_call(self, call: str, path: Path) -> None:
@@ -620,7 +623,7 @@ class SimNode:
         limit = self.simulation.faults.fsync_ms_max * self.slowness
         if self.simulation.now < self.slow_until:
             limit = 10 * limit + 50.0
-        return self.dice.random() * limit
+        return self.dice.random() * limit + max(0.0, min(self.stall_ms, self.stalled_until - self.simulation.now))
 
 
 class _LogWorker(LogWorker):

@@ -99,7 +99,8 @@ class Recorder:
             )
         for command in commands:
             if isinstance(command, SendMessage | ReplicateEntries):
-                self._sent.append((_key(node.node_id, command), now, command))
+                sent = command.message if isinstance(command, SendMessage) else command
+                self._sent.append((_key(node.node_id, command.target.node_id, sent), now, command))
         if is_news:
             text = "; ".join([part for part in (head, *texts) if part])
             self.rows.append(Row(now, node.node_id, text, dict(self._roles), source))
@@ -134,21 +135,14 @@ class Recorder:
             yield f"committed is {state.committed}"
 
     def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
-        if isinstance(message, AppendRequest):
-            wanted: object = (source, target, message.vote, message.session, message.round, message.prev.index)
-        else:
-            wanted = (source, target, id(message))
+        wanted = _key(source, target, message)
         return next((at for key, at, _command in self._sent if key == wanted), now)
 
 
-def _key(source: NodeId, command: SendMessage | ReplicateEntries) -> object:
-    target = command.target.node_id
-    if isinstance(command, ReplicateEntries):
-        return source, target, command.vote, command.session, command.round, command.prev.index
-    message = command.message
-    if isinstance(message, AppendRequest):
-        return source, target, message.vote, message.session, message.round, message.prev.index
-    return source, target, id(message)
+def _key(source: NodeId, target: NodeId, sent: Message | ReplicateEntries) -> object:
+    if isinstance(sent, AppendRequest | ReplicateEntries):
+        return source, target, sent.vote, sent.session, sent.round, sent.prev.index
+    return source, target, id(sent)
 
 
 def _is_routine(message: Message) -> bool:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from functools import wraps
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -20,6 +21,7 @@ from raft_engine.types.membership import (
     uniform,
 )
 
+Store = TypeVar("Store", LogStorage, SnapshotStorage)
 OpenLog = Callable[[], LogStorage]
 """Opens the log. A second call opens the same log again."""
 
@@ -101,6 +103,18 @@ def read(log: LogStorage, first: int, last: int) -> list[Entry]:
 def reopened(log: LogStorage, open_log: OpenLog) -> LogStorage:
     log.close()
     return open_log()
+
+
+def on_new_store(check: Callable[[Store], None]) -> Callable[[Callable[[], Store]], None]:
+    """Make a case of a check that never reopens its store. The case opens the store, and closes it if the check passes."""
+
+    @wraps(check)
+    def case(open_store: Callable[[], Store]) -> None:
+        store = open_store()
+        check(store)
+        store.close()
+
+    return case
 
 
 def refuses(call: Callable[[], object], error: type[Exception] = StorageError) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from raft_engine.errors import StorageError
-from raft_engine.storage.interface import LogRun, LogState
+from raft_engine.storage.interface import LogRun, LogState, LogStorage
 from raft_engine.testing.storage_cases.given import (
     OpenLog,
     blanks,
@@ -16,6 +16,7 @@ from raft_engine.testing.storage_cases.given import (
     entry,
     log_id,
     membership_entry,
+    on_new_store,
     read,
     refuses,
     reopened,
@@ -32,23 +33,20 @@ from raft_engine.types.vote import NO_VOTE, Vote
 # --- logs: what is in a fresh one -----------------------------------------------------------------
 
 
-def check_a_new_log_is_empty(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_new_log_is_empty(log: LogStorage) -> None:
     assert log.state() == LogState()
     assert log.state().last == BEFORE_LOG
-    log.close()
 
 
-def check_a_new_log_has_no_membership(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_new_log_has_no_membership(log: LogStorage) -> None:
     assert log.state().memberships == ()
-    log.close()
 
 
-def check_a_new_log_has_no_vote(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_new_log_has_no_vote(log: LogStorage) -> None:
     assert log.hard_state() == HardState(NO_VOTE, None)
-    log.close()
 
 
 # --- logs: the hard state -------------------------------------------------------------------------
@@ -109,41 +107,37 @@ def check_the_hard_state_outlives_every_change_of_the_log(open_log: OpenLog) -> 
 # --- logs: appending and reading ------------------------------------------------------------------
 
 
-def check_appended_entries_are_read_back(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_appended_entries_are_read_back(log: LogStorage) -> None:
     entries = [entry(1, 1, b"one"), entry(1, 2, b""), entry(2, 3, b"\0" * 100), membership_entry(2, 4, 1, 2, 3)]
     write(log, entries)
     assert read(log, 1, 4) == entries
-    log.close()
 
 
-def check_entries_are_readable_before_they_are_synced(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_entries_are_readable_before_they_are_synced(log: LogStorage) -> None:
     log.append(blanks(1, 3))
     assert read(log, 1, 3) == blanks(1, 3)
     log.sync()
-    log.close()
 
 
-def check_a_reader_sees_what_is_appended_later(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_reader_sees_what_is_appended_later(log: LogStorage) -> None:
     write(log, blanks(1, 2))
     assert read(log, 1, 2) == blanks(1, 2)
     write(log, blanks(3, 4))
     assert read(log, 2, 4) == blanks(2, 4)
-    log.close()
 
 
-def check_a_range_is_read_exactly(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_range_is_read_exactly(log: LogStorage) -> None:
     write(log, blanks(1, 30))
     assert read(log, 7, 19) == blanks(7, 19)
     assert read(log, 30, 30) == blanks(30, 30)
-    log.close()
 
 
-def check_a_read_stops_at_its_byte_limit_but_returns_one_entry(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_read_stops_at_its_byte_limit_but_returns_one_entry(log: LogStorage) -> None:
     entries = [entry(1, index, b"x" * 1000) for index in range(1, 11)]
     write(log, entries)
     size = len(entries[0].record)
@@ -154,21 +148,19 @@ def check_a_read_stops_at_its_byte_limit_but_returns_one_entry(open_log: OpenLog
         assert part == entries[: len(part)]
         assert sum(len(item.record) for item in part) <= limit
         assert part
-    log.close()
 
 
-def check_an_empty_append_changes_nothing(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_an_empty_append_changes_nothing(log: LogStorage) -> None:
     write(log, [])
     assert log.state() == LogState()
     write(log, blanks(1, 2))
     write(log, [])
     assert log.state().last == log_id(1, 2)
-    log.close()
 
 
-def check_entries_that_are_not_there_are_refused(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_entries_that_are_not_there_are_refused(log: LogStorage) -> None:
     assert refuses(lambda: log.read(LogIndex(0), LogIndex(1), 100))
     write(log, blanks(1, 10))
     log.purge(log_id(1, 4))
@@ -177,7 +169,6 @@ def check_entries_that_are_not_there_are_refused(open_log: OpenLog) -> None:
     assert refuses(lambda: log.read(LogIndex(8), LogIndex(11), 100))
     assert refuses(lambda: log.read(LogIndex(10), LogIndex(11), 100))
     assert read(log, 5, 10) == blanks(5, 10)
-    log.close()
 
 
 def check_large_and_small_entries_live_together(open_log: OpenLog) -> None:
@@ -203,8 +194,8 @@ def check_many_batches_between_syncs_all_last(open_log: OpenLog) -> None:
 # --- logs: the state ------------------------------------------------------------------------------
 
 
-def check_the_state_names_purged_and_last(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_the_state_names_purged_and_last(log: LogStorage) -> None:
     write(log, blanks(1, 5) + blanks(6, 8, term=3))
     assert (log.state().purged, log.state().last) == (BEFORE_LOG, log_id(3, 8))
     log.purge(log_id(1, 2))
@@ -213,7 +204,6 @@ def check_the_state_names_purged_and_last(open_log: OpenLog) -> None:
     log.purge(log_id(3, 8))
     log.sync()
     assert (log.state().purged, log.state().last) == (log_id(3, 8), log_id(3, 8))
-    log.close()
 
 
 def check_the_last_id_is_known_after_everything_is_purged(open_log: OpenLog) -> None:
@@ -308,25 +298,23 @@ def check_the_whole_state_is_there_after_reopening(open_log: OpenLog) -> None:
 # --- logs: purging --------------------------------------------------------------------------------
 
 
-def check_purging_nothing_changes_nothing(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_purging_nothing_changes_nothing(log: LogStorage) -> None:
     write(log, blanks(1, 10))
     log.purge(BEFORE_LOG)
     log.sync()
     assert log.state().purged == BEFORE_LOG
     assert read(log, 1, 10) == blanks(1, 10)
-    log.close()
 
 
-def check_purging_a_prefix_keeps_the_rest(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_purging_a_prefix_keeps_the_rest(log: LogStorage) -> None:
     write(log, blanks(1, 10))
     log.purge(log_id(1, 5))
     log.sync()
     assert (log.state().purged, log.state().last) == (log_id(1, 5), log_id(1, 10))
     assert read(log, 6, 10) == blanks(6, 10)
     assert refuses(lambda: log.read(LogIndex(4), LogIndex(5), 100))
-    log.close()
 
 
 def check_purging_beyond_the_end_moves_the_log(open_log: OpenLog) -> None:
@@ -342,15 +330,14 @@ def check_purging_beyond_the_end_moves_the_log(open_log: OpenLog) -> None:
     log.close()
 
 
-def check_an_older_purge_changes_nothing(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_an_older_purge_changes_nothing(log: LogStorage) -> None:
     write(log, blanks(1, 10))
     log.purge(log_id(1, 6))
     log.purge(log_id(1, 3))
     log.sync()
     assert log.state().purged == log_id(1, 6)
     assert read(log, 7, 10) == blanks(7, 10)
-    log.close()
 
 
 def check_a_purged_log_is_the_same_after_reopening(open_log: OpenLog) -> None:
@@ -484,19 +471,18 @@ def check_what_was_synced_is_there_although_nobody_closed_the_log(open_log: Open
     again.close()
 
 
-def check_a_refused_read_changes_nothing(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_a_refused_read_changes_nothing(log: LogStorage) -> None:
     write(log, blanks(1, 5))
     before = log.state()
     assert refuses(lambda: log.read(LogIndex(5), LogIndex(9), 100))
     assert log.state() == before
     write(log, blanks(6, 7))
     assert read(log, 1, 7) == blanks(1, 7)
-    log.close()
 
 
-def check_every_live_index_has_the_id_that_runs_say(open_log: OpenLog) -> None:
-    log = open_log()
+@on_new_store
+def check_every_live_index_has_the_id_that_runs_say(log: LogStorage) -> None:
     write(log, blanks(1, 3, term=1) + blanks(4, 4, term=2) + blanks(5, 9, term=6))
     log.purge(log_id(1, 2))
     log.sync()
@@ -505,7 +491,6 @@ def check_every_live_index_has_the_id_that_runs_say(open_log: OpenLog) -> None:
         leader = [found for found in state.runs if found.first_index <= each.index][-1]
         assert (leader.term, leader.node_id) == (each.term, each.node_id), each.index
     assert state.purged == log_id(1, 2)
-    log.close()
 
 
 def check_random_operations_agree_with_a_list(open_log: OpenLog) -> None:
@@ -545,9 +530,9 @@ def check_random_operations_agree_with_a_list(open_log: OpenLog) -> None:
     log.close()
 
 
-def check_readers_in_other_threads_see_right_entries_or_none(open_log: OpenLog) -> None:
+@on_new_store
+def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) -> None:
     """Entries are appended and purged meanwhile. A read of purged entries may be refused."""
-    log = open_log()
     write(log, blanks(1, 10))
     stop, wrong, found = threading.Event(), list[object](), threading.Semaphore(0)
 
@@ -579,7 +564,6 @@ def check_readers_in_other_threads_see_right_entries_or_none(open_log: OpenLog) 
     for reader in readers:
         reader.join()
     assert wrong == []
-    log.close()
 
 
 LOG_CASES: list[Callable[[OpenLog], None]] = cases_in(globals())

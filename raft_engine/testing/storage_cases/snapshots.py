@@ -13,6 +13,7 @@ from raft_engine.testing.storage_cases.given import (
     breaking,
     cases_in,
     log_id,
+    on_new_store,
     refuses,
     stored,
 )
@@ -31,44 +32,39 @@ def _shipped(source: SnapshotStorage, meta: SnapshotMeta, step: int) -> list[tup
     return [(offset, source.read_chunk(meta, offset, step)) for offset in range(0, meta.size_bytes, step)]
 
 
-def check_a_new_store_has_no_snapshot(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_new_store_has_no_snapshot(snapshots: SnapshotStorage) -> None:
     assert snapshots.newest() is None
-    snapshots.close()
 
 
-def check_a_built_snapshot_gives_back_its_chunks(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_built_snapshot_gives_back_its_chunks(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(2, 40), stored(1, 1, 1, 2), iter(_CHUNKS))
     assert list(snapshots.open(meta)) == _CHUNKS
-    snapshots.close()
 
 
-def check_a_snapshot_names_what_it_covers(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_snapshot_names_what_it_covers(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(2, 40), stored(1, 1, 1, 2), _CHUNKS)
     assert (meta.last_log_id, meta.membership) == (log_id(2, 40), stored(1, 1, 1, 2))
     assert meta.size_bytes >= sum(map(len, _CHUNKS))
     assert meta.snapshot_id
     assert snapshots.newest() == meta
-    snapshots.close()
 
 
-def check_a_snapshot_of_nothing_is_allowed(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_snapshot_of_nothing_is_allowed(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(BEFORE_LOG, StoredMembership(BEFORE_LOG, EMPTY_MEMBERSHIP), [])
     assert list(snapshots.open(meta)) == []
     assert snapshots.newest() == meta
-    snapshots.close()
 
 
-def check_two_builds_of_the_same_state_have_different_ids(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_two_builds_of_the_same_state_have_different_ids(snapshots: SnapshotStorage) -> None:
     first = snapshots.build(log_id(1, 1), stored(1, 1, 1), [b"a"])
     second = snapshots.build(log_id(1, 1), stored(1, 1, 1), [b"a"])
     assert first.snapshot_id != second.snapshot_id
     assert snapshots.newest() == second
-    snapshots.close()
 
 
 def check_the_newest_snapshot_is_kept(open_snapshots: OpenSnapshots) -> None:
@@ -83,32 +79,29 @@ def check_the_newest_snapshot_is_kept(open_snapshots: OpenSnapshots) -> None:
     snapshots.close()
 
 
-def check_a_snapshot_is_shipped_piece_by_piece(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_snapshot_is_shipped_piece_by_piece(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     for step in (7, 1000, meta.size_bytes, meta.size_bytes * 2):
         assert sum(len(data) for _, data in _shipped(snapshots, meta, step)) == meta.size_bytes
     assert snapshots.read_chunk(meta, meta.size_bytes, 100) == b""
-    snapshots.close()
 
 
-def check_a_replaced_snapshot_is_shipped_to_its_end(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_replaced_snapshot_is_shipped_to_its_end(snapshots: SnapshotStorage) -> None:
     old = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     begin = snapshots.read_chunk(old, 0, 100)
     snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
     rest = snapshots.read_chunk(old, 100, old.size_bytes)
     assert len(begin + rest) == old.size_bytes
-    snapshots.close()
 
 
-def check_an_unknown_snapshot_is_refused(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_an_unknown_snapshot_is_refused(snapshots: SnapshotStorage) -> None:
     unknown = SnapshotMeta(log_id(1, 1), stored(1, 1, 1), "T1-N1.1-00000000", 100)
     assert refuses(lambda: snapshots.read_chunk(unknown, 0, 10))
     assert refuses(lambda: list(snapshots.open(unknown)))
     assert refuses(lambda: snapshots.adopt(unknown))
-    snapshots.close()
 
 
 def _receives(
@@ -145,34 +138,31 @@ def check_pieces_that_overlap_are_joined(open_snapshots: OpenSnapshots) -> None:
     )
 
 
-def check_a_gap_is_answered_with_where_to_go_on(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_gap_is_answered_with_where_to_go_on(snapshots: SnapshotStorage) -> None:
     meta = SnapshotMeta(log_id(1, 10), stored(1, 1, 1), "T1-N1.10-aaaaaaaa", 3000)
     assert snapshots.receive(meta, 0, b"x" * 1000, done=False) == (1000, False)
     assert snapshots.receive(meta, 2000, b"x" * 1000, done=True) == (1000, False)
     assert snapshots.receive(meta, 0, b"", done=False) == (1000, False)
-    snapshots.close()
 
 
-def check_more_bytes_than_announced_are_not_taken(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_more_bytes_than_announced_are_not_taken(snapshots: SnapshotStorage) -> None:
     meta = SnapshotMeta(log_id(1, 10), stored(1, 1, 1), "T1-N1.10-bbbbbbbb", 1000)
     assert snapshots.receive(meta, 0, b"x" * 2000, done=True) == (0, False)
-    snapshots.close()
 
 
-def check_another_snapshot_starts_anew(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_another_snapshot_starts_anew(snapshots: SnapshotStorage) -> None:
     first = SnapshotMeta(log_id(1, 10), stored(1, 1, 1), "T1-N1.10-cccccccc", 3000)
     second = SnapshotMeta(log_id(1, 20), stored(1, 1, 1), "T1-N1.20-dddddddd", 3000)
     assert snapshots.receive(first, 0, b"x" * 1000, done=False) == (1000, False)
     assert snapshots.receive(second, 1000, b"y" * 1000, done=False) == (0, False)
     assert snapshots.receive(second, 0, b"y" * 500, done=False) == (500, False)
-    snapshots.close()
 
 
-def check_a_damaged_snapshot_is_received_again(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_damaged_snapshot_is_received_again(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     data = snapshots.read_chunk(meta, 0, meta.size_bytes)
     snapshots.build(log_id(1, 11), stored(1, 1, 1), [b"mine"])
@@ -181,27 +171,24 @@ def check_a_damaged_snapshot_is_received_again(open_snapshots: OpenSnapshots) ->
         assert snapshots.receive(meta, 0, flipped, done=True) == (0, False), position
     assert refuses(lambda: snapshots.adopt(meta))
     assert snapshots.receive(meta, 0, data, done=True) == (meta.size_bytes, True)
-    snapshots.close()
 
 
-def check_an_incomplete_snapshot_is_not_adopted(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_an_incomplete_snapshot_is_not_adopted(snapshots: SnapshotStorage) -> None:
     meta = SnapshotMeta(log_id(1, 10), stored(1, 1, 1), "T1-N1.10-eeeeeeee", 3000)
     snapshots.receive(meta, 0, b"x" * 1000, done=False)
     assert refuses(lambda: snapshots.adopt(meta))
     assert snapshots.newest() is None
-    snapshots.close()
 
 
-def check_a_received_snapshot_counts_when_it_is_adopted(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_received_snapshot_counts_when_it_is_adopted(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     data = snapshots.read_chunk(meta, 0, meta.size_bytes)
     mine = snapshots.build(log_id(1, 11), stored(1, 1, 1), [b"mine"])
     theirs = SnapshotMeta(meta.last_log_id, meta.membership, meta.snapshot_id, meta.size_bytes)
     assert snapshots.receive(theirs, 0, data, done=True) == (meta.size_bytes, True)
     assert snapshots.newest() == mine
-    snapshots.close()
 
 
 def check_what_was_received_but_not_adopted_is_forgotten(open_snapshots: OpenSnapshots) -> None:
@@ -230,18 +217,17 @@ def check_a_build_that_fails_leaves_the_newest_one(open_snapshots: OpenSnapshots
     snapshots.close()
 
 
-def check_a_snapshot_that_is_being_read_outlives_its_replacement(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_snapshot_that_is_being_read_outlives_its_replacement(snapshots: SnapshotStorage) -> None:
     old = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     chunks = snapshots.open(old)
     begin = [next(chunks)]
     snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
     assert begin + list(chunks) == _CHUNKS
-    snapshots.close()
 
 
-def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@on_new_store
+def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     expected = snapshots.read_chunk(meta, 0, meta.size_bytes)
     snapshots.read_chunk(meta, 0, 1)
@@ -255,7 +241,6 @@ def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(open_snapsh
     snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
     shipper.join()
     assert b"".join(shipped) == expected
-    snapshots.close()
 
 
 def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:

@@ -1,4 +1,16 @@
-"""The table of the damage campaign: which file, which damage, at which moment, with how many voters."""
+"""The table of the damage campaign: which file, which damage, at which moment, with how many voters.
+
+- File: The database with its free pages, its write-ahead log, a log segment, a segment's index, the
+  log's marks, a checkpoint snapshot, a full snapshot, the hard state, the identity, or the file that a
+  rejoining node is receiving.
+- Damage: A flipped bit, a zeroed page, an older page, a truncation, a deletion, another node's file, or
+  the file of another cluster with the same name and keys.
+- Node: A leader or follower that is stopped, killed or running, the source of a backup, or the source
+  or target of a rejoin.
+- Voters: 1, 2, 3 or 5.
+
+Consecutive seeds cover every case once before any case repeats.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +23,7 @@ from typing import NamedTuple
 
 from tests.campaigns.damage.history import KEY_MARK
 from tests.campaigns.damage.nodes import Shape
+from tests.kv.database_files import free_pages
 
 PAGE = 4096
 FILES = {
@@ -113,6 +126,8 @@ def spoil(case: Case, directory: Path, other: dict[str, bytes], dice: random.Ran
 def _spoil(damage: str, path: Path, data: bytes, other: bytes, dice: random.Random) -> str:
     keys = [found.start() + dice.randrange(100) for found in re.finditer(KEY_MARK.encode(), data)]
     at = dice.choice(keys) if keys and dice.random() < 0.6 else dice.randrange(len(data.rstrip(b"\0")) or 1)
+    if data.startswith(b"SQLite") and (free := free_pages(data)) and dice.random() < 0.3:
+        at = dice.choice([PAGE, free[0], dice.choice(free)]) + dice.randrange(40)  # the second page maps the others
     at = min(at, len(data) - 1)
     page = at // PAGE * PAGE
     if damage == "flipped bit":

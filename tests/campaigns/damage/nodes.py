@@ -220,4 +220,4 @@ class Cluster:
             found += [f"node {alarm['node'] or node.id}: {alarm['code']}" for alarm in status["alarms"]]
             if status["state"] == "shutdown" or status["birth"] != "started":
                 found.append(f"{node}: no engine")
-        return [one for one in found if not one.endswith(("no_quorum", NO_CHECKSUMS))]
+        return [one for one in found if not one.endswith(("no_quorum", "disk_stalled", NO_CHECKSUMS))]

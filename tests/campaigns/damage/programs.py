@@ -1,7 +1,15 @@
 """Runs `raft-engine` and `raftctl` as real processes that cost little to start.
 
 Each is forked from a server process that has imported both programs (`loaded`). The child makes its
-log segments small, polls less often and, on request, takes one layer of the protection against damage out.
+log segments small, keeps the free pages of its database for longer, polls less often and, on request,
+takes one layer of the protection against damage out.
+
+The engine has no switch for that, so one of its functions is replaced. The layers are:
+
+- 1: The checksums of the database's pages. Without this layer, a flipped bit in the index hides a key.
+- 2: Leaving service after damage. Without this layer, a node with the alarm keeps serving.
+- 3: Acting on a comparison of states. Without this layer, an outdated page still gives old values after the
+  comparison.
 """
 
 from __future__ import annotations
@@ -69,6 +77,7 @@ class Program:
 
 def _run(words, log, out, environment, without):
     from raft_engine.commands import program as engine
+    from raft_engine.kv import disk_store
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
     from raftctl.deadline import Deadline
@@ -83,6 +92,7 @@ def _run(words, log, out, environment, without):
     again = Deadline.again
     Deadline.again = lambda deadline, every_s=0: again(deadline, max(every_s, POLL_S))
     DataDir.__init__.__kwdefaults__["segment_bytes"] = SEGMENT_BYTES
+    disk_store.VACUUM_PAGES, disk_store.VACUUM_S = 1, 0
     if without is not None:
         mock.patch(*LAYERS[without]).start()
     code = {"raft-engine": engine, "raftctl": raftctl}[words[0]].run(words[1:])

@@ -100,7 +100,7 @@ def _follow(cluster: Cluster, node: Node | None, advice: str) -> bool:
             moved = Path(step["moved"]) if step["moved"].startswith("/") else node.data
             cluster.note(f"move {moved} away")
             if moved.exists():
-                moved.rename(cluster.root / f"moved-{secrets.token_hex(4)}")
+                moved.rename(cluster.root / f"{secrets.token_hex(4)}.lost")
         elif following is None or not (following["stopped"] or following["inspect"]):
             node.stop()
             if not node.start(*(["--stopped"] if step["stopped"] else [])):

@@ -3,6 +3,20 @@
 A round damages one file, lets clients meet the damage, has the nodes compare their states, and
 follows the advice. Then it restarts the node, which reads files that a running node does not, and does the
 same again. At the end every node must hold every write, and every directory must be sound.
+
+A cluster has 120 keys and log segments of 8 KiB, and is reused for up to 15 rounds. Its nodes take a
+snapshot and purge their logs before the damage. This must hold:
+
+- Every read and every conditional write is linearizable. Exception: a node whose database has whole
+  outdated pages may give wrong answers until the nodes next compare their states. With two voters, the
+  node may give wrong answers until it is rebuilt.
+- No other node reports damage or holds different data.
+- A backup holds a state that the cluster had, or lists the keys that it lacks. Exception: only `backup
+  save --compare` detects whole outdated pages.
+- A node with the alarm `state_damaged` neither leads nor passes `/readyz`. Exception: clusters with
+  fewer than three voters.
+- The advice leads to a healthy cluster. Exception: with fewer than three voters, a cluster that needs a
+  recovery is counted as `not repaired`.
 """
 
 from __future__ import annotations
@@ -30,6 +44,7 @@ VOID, HARMLESS, REFUSED, STOPPED, ALARM, INSPECT = OUTCOMES = (
     "alarm",
     "found by inspect",
 )
+SCRATCH_KEY = "scratch"
 
 
 class Round:
@@ -90,6 +105,8 @@ class Round:
         case, nodes = self._case, self._cluster.nodes
         for node in nodes if case.file == "write-ahead log" else ():  # it keeps its frames only beside a reader
             self._readers.enter_context(opened_view(newest_file(node.data / "sm")))
+        if case.file in {"database", "write-ahead log"}:
+            self._free_some_pages()
         if case.damage == "old page":
             self._write_out()
             self._old = {node.id: contents(node.data) for node in nodes}
@@ -97,6 +114,12 @@ class Round:
         self._snapshot()
         self._history.more(self._dice.choice([1, 5, 15]))
         self._write_out()
+
+    def _free_some_pages(self) -> None:
+        for operation in ({"op": "put", "value_base64": "QUJD" * 20_000}, {"op": "delete"}):
+            self._cluster.ask_leader("/v1/kv", {"ops": [{"key": SCRATCH_KEY, **operation}]})
+            self._cluster.ask_leader("/v1/barrier", {})  # the followers learn that the write is committed
+            self._write_out()
 
     def _snapshot(self) -> None:
         for node in self._cluster.nodes:
@@ -290,4 +313,6 @@ def _taken(file: Path):
         backup = BackupFile(stream, file.name)
         rows = {row.key.decode("utf-8", "replace"): row.value for row in backup.rows()}
     file.unlink()
-    return {key: value for key, value in rows.items() if not key.startswith("raftctl/")}, backup.about.left_out
+    return {
+        key: value for key, value in rows.items() if not key.startswith(("raftctl/", SCRATCH_KEY))
+    }, backup.about.left_out
