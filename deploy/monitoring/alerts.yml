@@ -1,4 +1,4 @@
-# Alerts for Prometheus. One job per cluster, with the label service="raft": see docs/monitoring.md.
+# Alerts for Prometheus. One job per cluster, with the label service="raft": see docs/observing.md.
 # Check after a change: promtool test rules deploy/monitoring/*_test.yml
 groups:
   - name: raft
@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
-          action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID --blank
+          action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID
       - alert: RaftNodeCutOff
         # A node that does not answer Prometheus either has no raft_node_info, and raises RaftNodeDown.
         expr: |
@@ -54,6 +54,32 @@ groups:
         annotations:
           summary: "The engine of {{ $labels.instance }} has failed"
           action: raftctl status shows the reason
+      - alert: RaftLeaderStalled
+        expr: |
+          raft_member_stalled == 1
+            and on (job, instance, target) label_replace(raft_node_info, "target", "$1", "node_id", "(.+)")
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The leader of {{ $labels.job }} answers no write"
+          action: raftctl doctor
+      - alert: RaftFollowerStalled
+        # A node that is unreachable or fenced has its own alert, and a snapshot may take long.
+        expr: raft_member_stalled == 1 and ignoring (state) raft_replication_state{state=~"probe|replicate"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.target }} of {{ $labels.job }} does not store entries in time"
+          action: raftctl doctor
+      - alert: RaftWritesStalled
+        expr: |
+          raft_committed_index < raft_last_log_index and changes(raft_committed_index[1m]) == 0
+            and on (job, instance) raft_member_stalled == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} commits nothing, because too few voters store entries"
+          action: raftctl doctor
       - alert: RaftFollowerBehind
         # A new leader counts the whole log as the lag of a node that it has not heard from.
         expr: |
@@ -79,7 +105,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
-          action: free or add space; raftctl snapshot and purge-log shorten the log
+          action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - alert: RaftDiskFillsUp
         # A snapshot or a backup takes space once: the fall must go on, and none may be arriving.
         expr: |
@@ -93,7 +119,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within 4 hours"
-          action: free or add space; raftctl snapshot and purge-log shorten the log
+          action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - alert: RaftCertificateExpires
         # One that lives for days only, and is renewed by a program, may end this soon.
         expr: |
@@ -132,7 +158,7 @@ groups:
         expr: max by (job) (raft_alarm{code="state_differs"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: "The nodes of {{ $labels.job }} have different states, and no majority agrees"
+          summary: "The nodes of {{ $labels.job }} have different states or snapshots"
           action: raftctl verify digest
       - alert: RaftAlarm
         expr: raft_alarm{code!~"state_damaged|state_differs"} == 1

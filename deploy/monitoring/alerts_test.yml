@@ -79,7 +79,40 @@ tests:
           - exp_labels: {severity: warning, job: orders, service: raft, instance: n3}
             exp_annotations:
               summary: n3 of orders does not answer
-              action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID --blank
+              action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID
+  - name: two disks hang, and the third node is down
+    interval: 15s
+    input_series:
+      - {series: 'raft_node_info{job="orders",instance="n1",node_id="1"}', values: '1x40'}
+      - {series: 'raft_member_stalled{job="orders",instance="n1",target="1"}', values: '1x40'}
+      - {series: 'raft_member_stalled{job="orders",instance="n1",target="2"}', values: '1x40'}
+      - {series: 'raft_member_stalled{job="orders",instance="n1",target="3"}', values: '1x40'}
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="2",state="probe"}', values: '1x40'}
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="3",state="unreachable"}', values: '1x40'}
+      - {series: 'raft_committed_index{job="orders",instance="n1"}', values: '7x40'}
+      - {series: 'raft_last_log_index{job="orders",instance="n1"}', values: '8x40'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RaftLeaderStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: orders, instance: n1, target: "1"}
+            exp_annotations:
+              summary: The leader of orders answers no write
+              action: raftctl doctor
+      - eval_time: 3m
+        alertname: RaftFollowerStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, instance: n1, target: "2"}
+            exp_annotations:
+              summary: Node 2 of orders does not store entries in time
+              action: raftctl doctor
+      - eval_time: 3m
+        alertname: RaftWritesStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: orders, instance: n1}
+            exp_annotations:
+              summary: orders commits nothing, because too few voters store entries
+              action: raftctl doctor
   - name: a follower stays behind
     interval: 15s
     input_series:
@@ -144,7 +177,7 @@ tests:
           - exp_labels: {severity: warning, job: orders, instance: n1}
             exp_annotations:
               summary: The disk of n1 will be full within 4 hours
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - {eval_time: 60m, alertname: RaftDiskAlmostFull}
       - eval_time: 95m
         alertname: RaftDiskAlmostFull
@@ -152,7 +185,7 @@ tests:
           - exp_labels: {severity: critical, job: orders, instance: n1}
             exp_annotations:
               summary: n1 has 476.8MiB of disk left
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
   - name: a new node receives a snapshot for half an hour, another one within three minutes
     interval: 1m
     input_series:
@@ -173,28 +206,28 @@ tests:
           - exp_labels: {severity: warning, job: stock, instance: s4}
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - eval_time: 40m
         alertname: RaftDiskFillsUp
         exp_alerts:
           - exp_labels: {severity: warning, job: stock, instance: s4}
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - eval_time: 50m
         alertname: RaftDiskFillsUp
         exp_alerts:
           - exp_labels: {severity: warning, job: stock, instance: s4}
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
       - eval_time: 70m
         alertname: RaftDiskFillsUp
         exp_alerts:
           - exp_labels: {severity: warning, job: stock, instance: s4}
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
-              action: free or add space; raftctl snapshot and purge-log shorten the log
+              action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
   - name: a damaged node, and states without a majority, are critical at once
     interval: 15s
     input_series:
@@ -214,6 +247,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: stock}
             exp_annotations:
-              summary: The nodes of stock have different states, and no majority agrees
+              summary: The nodes of stock have different states or snapshots
               action: raftctl verify digest
       - {eval_time: 4m, alertname: RaftAlarm}

@@ -12,6 +12,7 @@ import asyncio
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 import msgspec
@@ -21,6 +22,7 @@ from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
 from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed, said_yes, stopped_directory, whose
+from raft_engine.common.deployment import here
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
 from raft_engine.server.certificate_watch import load_or_refuse
@@ -59,7 +61,7 @@ def run(options: argparse.Namespace) -> int:
         for line in _summary(path, identity, found):
             say(line)
         if found.silent and options.config is None:
-            say("if the nodes use TLS, add --config node.toml: its certificates are needed to reach them")
+            say(f"if the nodes use TLS, use --config {quote(here().config)}: its certificates are needed to reach them")
         if found.runs_at:
             raise WouldLose(
                 f"node {node_id} runs at {found.runs_at}, on another directory; nothing was changed",
@@ -92,7 +94,7 @@ def _check(path: Path, identity: Identity, outdated: str) -> None:
         raise WouldLose(
             f"this is an older copy, and a later one is known: {outdated}; nothing was changed",
             path=str(path),
-            hint=f"start node {node_id} with an empty directory, then raftctl rejoin-node {node_id} --blank",
+            hint=f"start node {node_id} with an empty directory, then raftctl rejoin-node {node_id}",
         )
 
 

@@ -22,6 +22,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
+import msgspec
+
 from raft_engine import __version__
 from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.disk_store import newest_file
@@ -137,7 +139,7 @@ def _snapshot_line(meta: SnapshotMeta, last_log_id: LogId) -> Line:
     return {
         "line": "snapshot",
         "snapshot_id": meta.snapshot_id,
-        "last_log_id": _log_id(last_log_id),
+        "last_log_id": msgspec.structs.asdict(last_log_id),
         "membership": str(meta.membership.membership),
     }
 
@@ -162,10 +164,6 @@ def _entries(path: Path) -> Iterator[Line]:
             "kind": EntryKind(entry.kind).name.lower(),
             "data_base64": _base64(entry.data),
         }
-
-
-def _log_id(log_id: LogId) -> Line:
-    return {"term": log_id.term, "node_id": log_id.node_id, "index": log_id.index}
 
 
 def _base64(data: bytes) -> str:

@@ -12,12 +12,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from raft_engine.commands.entries import entry_range, entry_report
 from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
@@ -27,6 +28,7 @@ from raft_engine.commands.path_arguments import file_or_pipe
 from raft_engine.commands.serve import load
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.commands.wipe import add_directory
+from raft_engine.common.deployment import command_line, here
 from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.inspection import describe_state_machine
@@ -88,7 +90,7 @@ def check_data_directory(directory: Path, command: str) -> None:
         raise NoSuchDirectory("there is no such directory", path=str(directory))
     if not is_data_directory(directory):
         near = data_directories_near(directory)
-        hint = " or ".join(f"raft-engine {command} {shlex.quote(str(path))}" for path in near)
+        hint = " or ".join(command_line("raft-engine", command, path) for path in near)
         raise NoSuchDirectory("this is not a data directory: it has no files of a node", path=str(directory), hint=hint)
 
 
@@ -142,6 +144,7 @@ def _by_bytes(bar: Progress, size_bytes: int) -> Callable[[int, int], None]:
 
 def _print(directory: Path, report: Report, options: argparse.Namespace) -> None:
     if options.output == "json":
+        report = report | {"deployment": msgspec.to_builtins(here())}
         if options.entries is not None:
             report = report | {"entries": [entry_report(entry) for entry in _readable_entries(directory, *options.entries)]}
         print(json.dumps(report, indent=2), flush=True)

@@ -17,7 +17,6 @@ import re
 import sys
 from contextlib import nullcontext
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from raft_engine.commands.audit import note_change
@@ -26,6 +25,8 @@ from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import add_config, load
 from raft_engine.commands.wipe import not_confirmed, said_yes
+from raft_engine.common.deployment import command_line, here
+from raft_engine.common.service_layout import SERVICE
 from raft_engine.errors import WouldLose
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.lifecycle.joining import members_of, refuse_second_cluster
@@ -43,7 +44,7 @@ from raft_engine.lifecycle.new_cluster import (
     opened,
 )
 from raft_engine.server.certificate_watch import load_or_refuse
-from raft_engine.service.served_class import check_same_kind, state_kind_named
+from raft_engine.service.served_class import state_kind_named
 from raft_engine.storage.backup_format import BackupDescription, LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls
@@ -66,7 +67,10 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup (- reads standard input)"
     )
     what.add_argument(
-        "--plan", type=written_path, metavar="FILE", help="carry out this plan, which raftctl recover plan wrote"
+        "--plan",
+        type=written_path,
+        metavar="FILE",
+        help="carry out this plan, which raftctl recover plan wrote (- reads standard input)",
     )
     what.add_argument(
         "--join", metavar="CLUSTER_ID", help="move the old data aside, and wait to be added to the cluster with this id"
@@ -106,8 +110,6 @@ def run(options: argparse.Namespace) -> int:
     config: NodeConfig = load(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
-    if plan is not None:
-        check_same_kind(site.directory, options.state_machine)
     kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)
     with locked(site, joins=options.join or "") as found:
         identity = found.identity
@@ -136,7 +138,9 @@ def run(options: argparse.Namespace) -> int:
             tls = NodeTls(load_or_refuse(config.tls, config.node_id))
             retired = _restore(site, kind, options.backup, identity, tls, replaces=options.replace)
         _audit(options, site, retired)
-    _name_old_data(options, site, retired)
+    _name_old_data(site, retired)
+    if here().is_service:
+        say(f"to start the node: sudo systemctl start {SERVICE}")
     if left_out:
         say("another node may have these keys intact: see docs/disaster.md#every-copy-is-damaged")
     return DAMAGED if left_out else DONE
@@ -159,7 +163,7 @@ def _report_done(options: argparse.Namespace, site: Site, found: Locked, cluster
     if found.was_interrupted:
         _audit(options, site, found.retired)
         say(f"completed the interrupted command: {state}; start it")
-        _name_old_data(options, site, found.retired)
+        _name_old_data(site, found.retired)
     else:
         say(f"{state} already; nothing was changed" + (f"; its old data is in {found.retired}" if found.retired else ""))
 
@@ -169,12 +173,11 @@ def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
     note_change(site.directory, site.node_id, "new-cluster", **asked, retired=retired)
 
 
-def _name_old_data(options: argparse.Namespace, site: Site, retired: str) -> None:
+def _name_old_data(site: Site, retired: str) -> None:
     if retired:
         print(site.directory / retired)
-        say(
-            f"the old data is kept; to go back: raft-engine restore --config {quote(str(options.config))} --retired {retired}"
-        )
+        back = command_line("raft-engine restore --config node.toml --retired", retired)
+        say(f"the old data is kept; to go back: {back}")
 
 
 def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
@@ -189,7 +192,8 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     )
     say_left_out(found.left_out)
     say(f"start the node: it will be the only voter of cluster {begun.cluster_id}")
-    say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
+    joining = f"raft-engine new-cluster --config node.toml --join {begun.cluster_id}"
+    say(f"on each other machine: {command_line(joining) if here().is_service else joining}")  # only services share a path
     return begun.retired
 
 
@@ -236,12 +240,12 @@ def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
     say(f"node {node_id} is empty, and waits to be added to cluster {cluster_id}")
     if members is None:
         say(f"start it; if raftctl nodes lists no node {node_id}: {add}")
-        say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id} --blank")
+        say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id}")
         say(
             "if it lists that id at another address: stop this node, set a free node_id in node.toml, and repeat this command"
         )
     elif node_id in members.nodes:
-        say(f"start it, then: raftctl rejoin-node {node_id} --blank")
+        say(f"start it, then: raftctl rejoin-node {node_id}")
     else:
         say(f"start it, then: {add}; or repeat raftctl recover finish")
     return retired

@@ -12,9 +12,11 @@ from collections.abc import Callable, Sequence
 
 from raft_engine import __version__
 from raft_engine.build import describe_build
-from raft_engine.commands import accept_copy, backup, inspect, new_cluster, serve, set_address, wipe
+from raft_engine.commands import accept_copy, backup, inspect, install, new_cluster, serve, set_address, wipe
+from raft_engine.commands.deployment import deployment_of
 from raft_engine.commands.exit_codes import INTERRUPTED, READER_GONE, exit_code
 from raft_engine.commands.messages import say
+from raft_engine.common.deployment import working_on
 from raft_engine.common.signals import end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
@@ -29,7 +31,8 @@ def run(arguments: Sequence[str] | None) -> int:
     if wrong is not None:
         parser.error(wrong)
     try:
-        code: int = options.run(options)
+        with working_on(deployment_of(vars(options).get("config"), vars(options).get("directory"))):
+            code: int = options.run(options)
     except RaftError as error:
         return _failed(error)
     except KeyboardInterrupt:
@@ -80,6 +83,7 @@ def make_parser() -> argparse.ArgumentParser:
         add_options(command)
 
     add("serve", serve.SUMMARY, serve.run, serve.add_options)
+    add("install", install.SUMMARY, install.run, install.add_options)
     add("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config)
     add("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage)
     add("backup", backup.SUMMARY, backup.run, backup.add_options)

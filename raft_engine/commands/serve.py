@@ -23,7 +23,8 @@ from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.signals import defer_hangup, had_hangup
-from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed
+from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
+from raft_engine.lifecycle.retries import may_pass
 
 if TYPE_CHECKING:
     from raft_engine.node_config import NodeConfig
@@ -57,6 +58,13 @@ def add_options(command: argparse.ArgumentParser) -> None:
         action="store_true",
         help="exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up)",
     )
+    command.add_argument(
+        "--stay-on-damage",
+        action="store_true",
+        default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") == "1",
+        help="if damage or a failing disk keeps the engine from starting, serve the HTTP API instead of exiting, "
+        "so that raftctl can rebuild the node (also: RAFT_ENGINE_STAY_ON_DAMAGE=1)",
+    )
 
 
 def add_config(command: argparse.ArgumentParser) -> None:
@@ -71,7 +79,8 @@ def run(options: argparse.Namespace) -> int:
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
         # A disk that stopped the engine is still full at the restart, and exit code 4 would make
         # the service manager stop restarting.
-        return ENGINE_FAILED if options.exit_on_failure and _failed_with(error, *_DISK_FULL) else DIRECTORY
+        is_passing = _failed_with(error, *_DISK_FULL) or (options.stay_on_damage and may_pass(error))
+        return ENGINE_FAILED if options.exit_on_failure and is_passing else DIRECTORY
     except RaftError as error:
         log_failure(str(error), options.log_format)
         return exit_code(error)
@@ -86,7 +95,7 @@ def _serve(options: argparse.Namespace) -> int:
     import uvloop
 
     from raft_engine.commands.addresses import check_apart
-    from raft_engine.storage.recovery_hints import for_node, with_hint
+    from raft_engine.storage.recovery_hints import name_node
 
     config = load(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
@@ -97,20 +106,23 @@ def _serve(options: argparse.Namespace) -> int:
         try:
             has_failed = runner.run(_run_node(config, options))
         except Damaged as error:
-            raise with_hint(error, for_node(error.hint, config.node_id)) from error
+            name_node(error, config.node_id)
+            raise
     defer_hangup()  # the event loop has removed its handlers, and the log may still be written
     return ENGINE_FAILED if has_failed else DONE
 
 
 def run_check(options: argparse.Namespace) -> int:
     """Run the checks of a start, with the same messages and exit codes. An address in use is only a
-    warning, as this node may be running.
+    warning, as this node may be running. An application's data is no error either, as `serve` may be given its class.
     """
     from raft_engine.commands.addresses import check_apart, why_not, why_other_family
     from raft_engine.commands.directory import check_usable, why_not_new
+    from raft_engine.lifecycle.kind_guard import check_kind
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
+    from raft_engine.types.machine_kind import MachineKind
 
     config = load(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
@@ -123,6 +135,10 @@ def run_check(options: argparse.Namespace) -> int:
     print(
         f"node {config.node_id} of cluster {config.cluster!r}: {options.config} is good, its directory is {config.data_dir}"
     )
+    try:
+        check_kind(config.data_dir, MachineKind.KEY_VALUE)
+    except WrongDirectory as error:
+        print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
     other_family = why_other_family(config.listen_raft, config.advertise.raft)
     for unreached in (why_not_reached(config), other_family, why_misnamed(loaded_tls, config.advertise.management)):
         if unreached:
@@ -180,10 +196,9 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     from raft_engine.server.key_value_host import KeyValueHost
     from raft_engine.server.node import Node
     from raft_engine.server.settings_file import SettingsFile
-    from raft_engine.service.served_class import ServedHost, check_same_kind
+    from raft_engine.service.served_class import ServedHost
 
     name: str | None = options.state_machine
-    check_same_kind(config.data_dir, name)
     host = KeyValueHost() if name is None else ServedHost(name)
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -197,6 +212,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         starts_engine=not options.stopped,
         settings_file=SettingsFile(options.config),
         ends_on_failure=options.exit_on_failure,
+        stays_on_damage=options.stay_on_damage,
     )
     loop.add_signal_handler(signal.SIGHUP, node.read_security)
     if had_hangup():  # the files may have changed after they were read

@@ -128,10 +128,9 @@ def run(options: argparse.Namespace) -> int:
         recovery = data_dir.stored_hard_state().recovery
         assert recovery is not None, "a wipe leaves a recovery behind"
     print(path / retired)
-    say(
-        f"node {node_id} keeps its vote and recovers until its log holds {entry_text(recovery.until)}; "
-        f"allow it to come back (raftctl allow-next-revert --to {node_id}), then start it"
-    )
+    say(f"node {node_id} keeps its vote and recovers until its log holds {entry_text(recovery.until)}")
+    if options.expect_boot is None:  # a run of raftctl passes that option, and gives the permission itself
+        say(f"allow it to come back (raftctl trigger allow-next-revert --to {node_id}), then start it")
     return DONE
 
 

@@ -11,9 +11,11 @@ import calendar
 import functools
 import hashlib
 import ipaddress
+import re
 import time
 import warnings
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
@@ -149,8 +151,15 @@ def _parsed(der: bytes) -> x509.Certificate:
     from cryptography import x509
 
     # Some public CAs have the serial number 0, and users cannot change that.
-    warnings.filterwarnings("ignore", "Parsed a (negative )?serial number", module=__name__)
-    return x509.load_der_x509_certificate(der)
+    # `catch_warnings` would undo what another thread does to the filters meanwhile.
+    ignored = ("ignore", re.compile("Parsed a (negative )?serial number"), Warning, re.compile(__name__), 0)
+    filters = cast("list[object]", warnings.filters)
+    filters.insert(0, ignored)
+    try:
+        return x509.load_der_x509_certificate(der)
+    finally:
+        with suppress(ValueError):  # the filters were reset
+            filters.remove(ignored)
 
 
 def _described(certificate: x509.Certificate, der: bytes) -> Certificate:

@@ -255,6 +255,8 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
     refuses CAs without key identifiers.
     """
     context.minimum_version = least
+    # Early releases of Python 3.11, such as Debian 12's, would take a cut connection for the end of a reply.
+    context.options &= ~int(getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0))
     # An intermediate CA in `ca` is sufficient, as it is for curl.
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if accept_expired:
@@ -359,7 +361,7 @@ def explain(
         return _refused(alert, other, own or Credentials(), now)
     if name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return Explanation(
-            "no_certificate", f"{other} sent no certificate", "give the node a certificate: [tls] in node.toml"
+            "no_certificate", f"{other} sent no certificate", "give the node a certificate in its tls settings"
         )
     if name in _NO_TLS:
         return Explanation("plaintext", f"{other} does not use TLS", "use http://, or enable TLS on that node")

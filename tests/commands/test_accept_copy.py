@@ -76,7 +76,7 @@ def test_a_copy_that_is_known_to_be_older_cannot_be_accepted(copy, capsys):
     assert 5 == main(["accept-copy", str(copy), "--confirm", "demo"])
     stderr = capsys.readouterr().err
     assert mentions(stderr, "node 2 says: start 3 is known", "nothing was changed")
-    assert "rejoin-node 1 --blank" in stderr
+    assert "rejoin-node 1" in stderr
     assert load_identity(copy, Files()).fenced
 
 

@@ -42,6 +42,7 @@ def test_everything_readable_is_saved_and_nothing_is_changed(tmp_path, directory
     assert "saved 4 keys, up to entry 9" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_retired_data_and_a_damaged_log_are_saved_as_far_as_they_are_readable(tmp_path, directory):
     assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", "--confirm", "demo"]) == 0
     (retired,) = directory.glob("retired-*")
@@ -97,6 +98,7 @@ def test_keys_are_counted_in_what_is_saved(tmp_path, capsys):
     assert "saved 1,500 keys" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_what_cannot_be_saved_is_refused_and_leaves_no_file(tmp_path, directory, capsys):
     target = tmp_path / "x.raftbackup"
     running = DataDir(directory, "demo", NodeId(1), prepare_ahead=False)

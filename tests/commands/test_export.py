@@ -133,6 +133,7 @@ def test_where_nothing_can_be_written_the_error_names_the_place(directory, tmp_p
     assert "ENOENT" in err
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not FULL.exists(), reason="there is no device that is always full")
 def test_a_full_disk_is_an_error_not_a_short_file(directory):
     command = [sys.executable, "-m", "raft_engine", "inspect", str(directory), "--export", "-"]

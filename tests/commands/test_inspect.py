@@ -99,7 +99,7 @@ def test_the_error_for_a_neighbouring_directory_names_the_right_one(named, meant
     assert f"hint: raft-engine inspect {right}\n" in capsys.readouterr().err
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "-o json", "--entries 1..", "--export -"])
 def test_a_reader_that_has_seen_enough_is_no_error(options, directory):
     command = f"set -o pipefail; {sys.executable} -m raft_engine inspect {directory} {options} | true"
@@ -164,7 +164,7 @@ CHANGING = re.compile(rf"O_WRONLY|O_RDWR|O_CREAT|O_TRUNC|^(?!({HARMLESS})\()")
 """A call that may change a file, among those that name or write one."""
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["at rest", "in use", "after a crash"])
 def test_the_whole_program_asks_the_system_for_nothing_that_changes_a_file(state, directory, tmp_path):
     strace = shutil.which("strace")
@@ -203,6 +203,7 @@ exec "$2" -m raft_engine inspect "$1" -o json --entries 4..
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashed", [False, True])
 def test_it_works_on_a_read_only_mount(crashed, directory):
     unshare = shutil.which("unshare")
@@ -288,6 +289,7 @@ def rejoined(directory):
     return directory
 
 
+@pytest.mark.slow
 def test_a_range_before_the_whole_log_has_no_entry(rejoined, capsys):
     assert inspected(capsys, rejoined, "--entries", "1..3", code=13)["entries"] == []
     assert main(["inspect", str(rejoined), "--entries", "1..3"]) == 13

@@ -104,6 +104,7 @@ def refused(tmp_path: Path, capsys, arguments: list[str], code: int) -> str:
 # -- a survivor ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_whole_log_of_the_chosen_node_becomes_a_new_cluster(tmp_path, config, directory, capsys):
     old = load_identity(directory, Files())
     assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
@@ -125,6 +126,7 @@ def test_the_whole_log_of_the_chosen_node_becomes_a_new_cluster(tmp_path, config
         data_dir.close()
 
 
+@pytest.mark.slow
 def test_repeating_it_changes_nothing(tmp_path, config, directory, capsys):
     arguments = [*write_plan(tmp_path, plan_for(directory)), *NAMED]
     assert main(arguments) == 0
@@ -132,6 +134,7 @@ def test_repeating_it_changes_nothing(tmp_path, config, directory, capsys):
     assert "part of cluster" in refused(tmp_path, capsys, arguments, 0)
 
 
+@pytest.mark.slow
 def test_a_repetition_reports_what_it_completed(tmp_path, config, directory, capsys, monkeypatch):
     arguments = [*write_plan(tmp_path, plan_for(directory)), *NAMED]
     with monkeypatch.context() as patch:
@@ -145,6 +148,7 @@ def test_a_repetition_reports_what_it_completed(tmp_path, config, directory, cap
     assert Path(out.strip()).name in (directory / AUDIT_NAME).read_text()
 
 
+@pytest.mark.slow
 def test_joining_its_own_cluster_leaves_a_node_its_data(tmp_path, config, directory, capsys):
     assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
     before = load_identity(directory, Files())
@@ -152,6 +156,7 @@ def test_joining_its_own_cluster_leaves_a_node_its_data(tmp_path, config, direct
     assert load_identity(directory, Files()) == before
 
 
+@pytest.mark.slow
 def test_another_survivor_becomes_an_empty_node_that_only_this_cluster_takes_in(tmp_path, config, directory, capsys):
     plan = plan_for(directory, chosen=2)
     plan = msgspec.structs.replace(plan, survivors=(*plan.survivors, Survivor(2, "d" * 32, 4, EntryId(1, 1, 9))))
@@ -164,6 +169,7 @@ def test_another_survivor_becomes_an_empty_node_that_only_this_cluster_takes_in(
     assert store.last_applied.index == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_database", [False, True])
 def test_a_damaged_log_is_taken_up_to_the_damage_unless_the_database_is_beyond_it(tmp_path, config, directory, has_database):
     if not has_database:
@@ -196,6 +202,7 @@ def test_a_node_that_ran_since_its_report_is_refused(tmp_path, config, directory
     assert "its report" in refused(tmp_path, capsys, [*write_plan(tmp_path, plan), *NAMED], 6)
 
 
+@pytest.mark.slow
 def test_a_log_that_ends_elsewhere_than_reported_is_refused(tmp_path, config, directory, capsys):
     plan = plan_for(directory)
     other = msgspec.structs.replace(plan.survivors[0], last=EntryId(1, 1, 8))
@@ -210,6 +217,7 @@ def test_a_changed_plan_is_refused(tmp_path, config, directory, capsys):
     assert "the plan was changed" in refused(tmp_path, capsys, [*arguments, *NAMED], 3)
 
 
+@pytest.mark.slow
 def test_old_data_is_only_set_aside_when_the_cluster_is_named(tmp_path, config, directory, capsys, monkeypatch):
     arguments = write_plan(tmp_path, plan_for(directory))
     assert "--confirm" in refused(tmp_path, capsys, arguments, 2)
@@ -318,10 +326,10 @@ def members_at(**ports: int) -> Membership:
 @pytest.mark.parametrize(
     ("members", "expected"),
     [
-        (None, "if it lists node 1 at 127.0.0.1:9201: raftctl rejoin-node 1 --blank"),
+        (None, "if it lists node 1 at 127.0.0.1:9201: raftctl rejoin-node 1"),
         (None, "if raftctl nodes lists no node 1: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
         (members_at(n2=9202), "start it, then: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
-        (members_at(n1=9201, n2=9202), "start it, then: raftctl rejoin-node 1 --blank"),
+        (members_at(n1=9201, n2=9202), "start it, then: raftctl rejoin-node 1"),
     ],
 )
 def test_the_next_command_fits_the_cluster_to_join(config, directory, capsys, found, members, expected):
@@ -330,6 +338,7 @@ def test_the_next_command_fits_the_cluster_to_join(config, directory, capsys, fo
     assert expected in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_cluster_that_speaks_tls_is_asked_with_the_certificates_of_node_toml(tmp_path, config, directory, monkeypatch):
     authority = Authority(tmp_path / "ca")
     authority.node(1)
@@ -341,6 +350,7 @@ def test_a_cluster_that_speaks_tls_is_asked_with_the_certificates_of_node_toml(t
     assert asked == [True]
 
 
+@pytest.mark.slow
 def test_an_id_that_the_cluster_uses_is_refused_and_a_free_one_named(tmp_path, config, directory, capsys, found):
     found["members"] = members_at(n1=9207, n4=9204)
     arguments = ["new-cluster", "--config", str(config), "--join", NEW_ID, *NAMED]
@@ -363,6 +373,7 @@ def test_wrong_usage_ends_before_anything_else(config, wrong):
     assert ended.value.code == 2
 
 
+@pytest.mark.slow
 def test_the_old_data_comes_back_until_something_was_written(tmp_path, config, directory, capsys):
     before = load_identity(directory, Files())
     assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
@@ -386,6 +397,7 @@ def test_the_old_data_comes_back_until_something_was_written(tmp_path, config, d
     assert "T901-N1.7002" in message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_purged", "code"), [(False, 0), (True, 5)])
 def test_a_snapshot_is_no_write_if_the_log_shows_what_is_in_it(tmp_path, config, directory, capsys, is_purged, code):
     assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
@@ -402,6 +414,7 @@ def test_a_snapshot_is_no_write_if_the_log_shows_what_is_in_it(tmp_path, config,
     assert main(["restore", "--config", str(config), "--retired", retired]) == code
 
 
+@pytest.mark.slow
 def test_only_the_last_replacement_is_taken_back(tmp_path, config, directory, capsys):
     retired = []
     for _ in range(2):

@@ -49,6 +49,7 @@ def test_a_variable_that_is_not_set_is_named(home, capsys):
     assert "the variable NO_SUCH_PLACE is not set" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_path_need_not_be_utf_8(home, capfd):
     odd = os.fsdecode(bytes(home) + b"/n\xf61")
     (home / "n1").rename(odd)

@@ -94,6 +94,7 @@ def test_a_database_with_page_checksums_opens_with_its_write_ahead_log(copy_of, 
         DiskStore(path / "sm", cluster_id=lambda: "another")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)
 def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, name, applied, last):
     monkeypatch.setattr("raft_engine.kv.disk_store.IDLE_S", 0.01)

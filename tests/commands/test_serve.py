@@ -44,11 +44,17 @@ def test_the_reason_is_an_error_in_the_journal(tmp_path, capfd, monkeypatch):
         (errno.ENOSPC, ["--exit-on-failure"], 10),
         (errno.EDQUOT, ["--exit-on-failure"], 10),
         (errno.EIO, ["--exit-on-failure"], 4),
+        (errno.EIO, ["--exit-on-failure", "--stay-on-damage"], 10),
         (errno.ENOSPC, [], 4),
     ],
 )
 def test_a_service_is_restarted_until_its_disk_has_room(monkeypatch, number, options, code):
     assert serve_on_failing_disk(monkeypatch, number, *options) == code
+
+
+def test_the_environment_stands_in_for_stay_on_damage(monkeypatch):
+    monkeypatch.setenv("RAFT_ENGINE_STAY_ON_DAMAGE", "1")
+    assert serve_on_failing_disk(monkeypatch, errno.EIO, "--exit-on-failure") == 10
 
 
 @pytest.mark.parametrize("writable", ["/var/lib/raft", ""])

@@ -24,6 +24,7 @@ def manager():
         yield listening
 
 
+@pytest.mark.slow
 def test_a_node_says_that_it_is_ready_alive_and_ends(tmp_path, manager):
     environment = {**os.environ, "NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "200000"}
     command = [sys.executable, "-m", "raft_engine", "serve", "--config", str(Files(tmp_path).path(1))]

@@ -60,7 +60,7 @@ def test_the_vote_is_kept_and_the_rest_retired(directory, capsys):
         VOTED.vote, Recovery(LogId(Term(5), NodeId(2), LogIndex(60)), "a bad disk")
     )
     assert "node 1 keeps its vote and recovers until its log holds entry 60 of term 5" in err
-    assert "raftctl allow-next-revert --to 1" in err
+    assert "raftctl trigger allow-next-revert --to 1" in err
 
 
 def test_a_second_wipe_names_the_later_of_both_barriers_as_that_is_what_it_waits_for(directory, capsys):
@@ -160,7 +160,7 @@ def test_a_node_whose_vote_is_lost_cannot_be_wiped(directory, capsys):
     remove(directory, "hard_state")
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
     assert "vote is lost" in message
-    assert "raftctl rejoin-node NODE --blank" in message
+    assert "raftctl rejoin-node NODE" in message
 
 
 def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
@@ -168,7 +168,7 @@ def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
     damage(directory / "hard_state", 4116)
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
     assert "both copies" in message
-    assert "raftctl rejoin-node NODE --blank" in message
+    assert "raftctl rejoin-node NODE" in message
 
 
 def test_nothing_and_something_else_are_13(tmp_path, capsys):

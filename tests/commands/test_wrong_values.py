@@ -16,11 +16,14 @@ from raft_engine.commands.program import make_parser
 from tests.commands.directories import contents, make_directory
 from tests.raftctl.wrong_values import WRONG
 
+pytestmark = pytest.mark.slow
+
 CODES = {code for name, code in vars(exit_codes).items() if name.isupper() and isinstance(code, int)} - {exit_codes.FAILED}
 NODE = 'cluster = "demo"\nnode_id = 1\ndata_dir = "n1"\n[listen]\nmanagement = "127.0.0.1:1"\nraft = "127.0.0.1:2"\n'
 NEEDED = {
     "serve": {"config": "--config=absent.toml"},
     "check-config": {"config": "--config=node.toml"},
+    "install": {"dry_run": "--dry-run", "directory": "absent"},
     "inspect": {"directory": "n1"},
     "backup": {"directory": "n1", "file": "new.backup"},
     "wipe": {"config": "--config=node.toml"},

@@ -49,6 +49,7 @@ def test_a_certificate_is_renewed_in_its_last_quarter_or_month(authority, days, 
     assert found.not_after - left * DAY.total_seconds() == found.renewal_due
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200), derandomize=True, deadline=None)
 @given(data=st.data())
 def test_damaged_certificates_raise_only_value_errors(authority, data):

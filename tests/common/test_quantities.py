@@ -58,6 +58,7 @@ def test_what_is_no_whole_number_is_refused(written):
         whole_number(written)
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(300))
 @given(st.text(max_size=20))
 def test_any_text_is_a_duration_or_refused(text):

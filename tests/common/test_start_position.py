@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ def test_an_ordinary_cluster_is_far_behind_the_clock():
     assert first_numbers(5, 18_204, NOW) == (600_000_000, 60_000_000_000_000)
 
 
+@pytest.mark.slow
 @given(
     st.integers(0, 10**6),
     st.integers(0, 10**10),

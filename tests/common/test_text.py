@@ -66,6 +66,7 @@ def test_invalid_toml_is_reported_in_the_parsers_words():
         parse_toml("a = " + "[" * 100_000, "x")
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(st.binary(max_size=200))
 def test_any_bytes_are_read_or_refused_in_words(data):
@@ -73,6 +74,7 @@ def test_any_bytes_are_read_or_refused_in_words(data):
         assert "\r" not in decode(data, "file")
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(
     st.text(alphabet=st.characters(codec="utf-8", exclude_characters="\r\0\ufeff"), max_size=50),

@@ -300,6 +300,7 @@ def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
         read_credentials(cert, key, None)
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(200), derandomize=True, deadline=None)
 @given(data=st.data())
 def test_openssl_finds_the_same_certificates_in_a_regular_file(authority, data):

@@ -1,4 +1,4 @@
-# Lets the cluster of raft.yaml heal itself: see docs/self-healing.md. It uses the secret of raftctl.yaml.
+# Lets the cluster of raft.yaml heal itself: see docs/rejoin.md. It uses the secret of raftctl.yaml.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: raft-doctor-fix, labels: {app: raft-doctor-fix}}

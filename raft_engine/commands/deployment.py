@@ -1,0 +1,23 @@
+"""Finds out how the node that a command line names is run."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from raft_engine.common.deployment import SHIPPED, Deployment
+from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_DATA, SERVICE_UNIT
+from raft_engine.common.text import printable
+
+_UNIT: Final = f"/etc/systemd/system/{SERVICE_UNIT}"
+
+
+def deployment_of(config: Path | None, directory: Path | None) -> Deployment:
+    """Return the deployment that has these settings, or this data directory."""
+    if config is None and directory is not None and directory.name == "data":
+        config = directory.with_name("node.toml")
+    named = {os.path.realpath(path) for path in (config, directory) if path is not None and os.path.lexists(path)}
+    if named & {*map(os.path.realpath, (SERVICE_CONFIG, SERVICE_DATA))} and os.path.lexists(_UNIT):
+        return SHIPPED
+    return Deployment(printable(str(config.absolute()))) if config is not None and os.path.lexists(config) else Deployment()

@@ -1,0 +1,77 @@
+"""`raft-engine install`: makes the node in a directory of `raftctl cluster new` a service of this machine."""
+
+# ruff: noqa: T201 (a program prints)
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import sysconfig
+from pathlib import Path
+from typing import Final
+
+from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
+from raft_engine.commands.messages import say
+from raft_engine.commands.path_arguments import written_path
+from raft_engine.commands.serve import load
+
+SUMMARY: Final = "Install a node as a systemd service, or update its files."
+_HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
+"""The directories that the unit hides from the service."""
+
+
+def add_options(command: argparse.ArgumentParser) -> None:
+    command.add_argument("directory", type=written_path, metavar="DIR", help="the node's directory, such as orders-1")
+    command.add_argument("--dry-run", action="store_true", help="list the changes, and make none")
+    command.add_argument("--allow-revoked", action="store_true", help="install credentials that were removed earlier")
+    command.add_argument("-o", "--output", default="text", choices=["text", "json"], help="default: text")
+
+
+def run(options: argparse.Namespace) -> int:
+    from raft_engine.common.installer.credentials import file_names
+    from raft_engine.common.installer.install import install
+    from raft_engine.common.installer.machine import ROOT, InstallError, Request, text_of
+    from raft_engine.common.installer.timers import TIMERS
+
+    directory, environment = options.directory.absolute(), sysconfig.get_path("data")
+    config = load(directory / "node.toml")
+    paths = {name: directory / name for name in ("node.toml", *(timer.token for timer in TIMERS.values()))}
+    named = (config.tls.ca, config.tls.key, config.tls.cert) if config.tls else (None, None, None)
+    paths |= dict(zip(file_names(config.node_id).values(), [*named, config.tokens_file], strict=True))
+    files = {name: text_of(path) for name, path in paths.items() if path and path.exists()}
+    request = Request(
+        cluster=config.cluster,
+        node=config.node_id,
+        files=files,
+        directory=str(directory),
+        environment=environment,
+        timers={name: True for name, timer in TIMERS.items() if timer.token in files},
+        switches=True,
+        allows_revoked=options.allow_revoked,
+        dry_run=options.dry_run,
+    )
+    for place in (Path(environment).resolve(), Path(sys.executable).resolve()):
+        if any(place.is_relative_to(ROOT / hidden) for hidden in _HIDDEN):
+            return _refuse(options, f"a service cannot run {place}; install the package in /opt, with the system's Python")
+    try:
+        report = install(request)
+    except InstallError as error:
+        return _refuse(options, str(error))
+    if options.output == "json":
+        fields = {name: getattr(report, name) for name in ("changes", "kept", "problems", "version", "needs_restart")}
+        print(json.dumps({"changed": bool(report.changes), "dry_run": options.dry_run, **fields}))
+    else:
+        lines = [f"{'would' if options.dry_run else 'done:'} {change}" for change in report.changes]
+        lines = [*(lines or ["nothing to change"]), *(f"kept: {edit}" for edit in report.kept)]
+        print(*lines, *["the node needs a restart; restart one node at a time"] * report.needs_restart, sep="\n")
+    for problem in report.problems:
+        say(f"error: {problem}")
+    return SETTINGS if report.problems else DONE
+
+
+def _refuse(options: argparse.Namespace, why: str) -> int:
+    say(f"error: {why}")
+    if options.output == "json":
+        print(json.dumps({"error": why}))
+    return REFUSED

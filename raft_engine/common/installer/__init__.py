@@ -1,0 +1,13 @@
+"""Installs a node as a systemd service on the machine that runs this code.
+
+`raft-engine install` calls it directly. `raftctl cluster apply` sends its source over ssh, so that the same code
+also examines an empty machine, and brings credentials to a machine with an earlier release. These modules
+therefore import only the standard library and each other, in the form `from MODULE import NAME`.
+"""
+
+from typing import Final
+
+_SHARED: Final = ("raft_engine.common.durable", "raft_engine.common.service_layout")
+_OWN: Final = ("machine", "software", "settings", "credentials", "data", "timers", "install")
+MODULES: Final = (*_SHARED, *(f"{__name__}.{name}" for name in _OWN))
+"""The modules to send. Each imports only those before it."""

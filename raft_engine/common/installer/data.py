@@ -1,0 +1,100 @@
+"""Creates a service's data directory, and moves the data of a node that ran in the foreground into it."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shutil
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
+from raft_engine.common.installer.software import require_space
+from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
+
+_STATE: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
+_INCOMING: Final = ".incoming"
+_SPACE_BYTES: Final = 200_000_000
+"""The size to which the log of a small node grows."""
+
+
+def check_node(request: Request, cluster: object, node: object, where: Path) -> None:
+    """Refuse to install over another node."""
+    if (str(cluster).lower(), str(node)) != (request.cluster.lower(), str(request.node)):
+        raise InstallError(
+            f"{where} belongs to node {node} of cluster {cluster}, not to node {request.node} of cluster {request.cluster}; "
+            f"check the host, or stop that node and move {ETC} and its data away"
+        )
+
+
+def _has_data(request: Request, directory: Path) -> bool:
+    """Return whether the node in a directory has been part of a cluster. With a damaged identity, it may have been."""
+    with suppress(ValueError, LookupError, TypeError):
+        identity = json.loads(text_of(directory / "identity.json"))["identity"]
+        check_node(request, identity["cluster"], identity["node_id"], directory)
+        return bool(identity["log_created"] or identity["birth"] == "started")
+    return any(directory.glob("log/*"))
+
+
+def put_data(request: Request, data_dir: str, changes: Changes, cleanup: ExitStack, *, is_new: bool) -> None:
+    """Add the changes that give the service its directory. `cleanup` holds the lock of data that will be moved."""
+    path, name = ETC / data_dir, f"{request.cluster.lower()}-{request.node}"
+    target = path.resolve()
+    if path.parent == ETC and not os.path.lexists(path):
+        target = _STATE
+        changes.add(f"link {path} to {target}", partial(link, path, target))
+    home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
+    source = Path(request.directory or home / name, "data").resolve()
+    changes.report.has_data = is_used = _has_data(request, target)
+    elsewhere = () if is_used else (source, *ROOT.glob(f"home/*/{name}/data"))
+    found = next((place for place in elsewhere if _has_data(request, place)), None)
+    if found and (found != source or not is_new or {one.name for one in target.glob("*")} - {"lost+found", _INCOMING}):
+        raise InstallError(
+            f"the node's data is in {found}; to use it, disable and stop the service, empty {target}, "
+            f"and install as the owner of {found.parent}; to give it up, rename it"
+        )
+    if not is_new:
+        return
+    require_space(target, _SPACE_BYTES + sum(file.lstat().st_size for file in (source.rglob("*") if found else ())))
+    if found:
+        try:
+            fcntl.flock(cleanup.enter_context((source / "lock").open("rb")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise InstallError(f"a node is running on {source}; stop it, so that its data can be moved") from None
+    if found or (target / _INCOMING).exists():
+        changes.report.has_data = True
+        changes.add(f"move the data from {source} to {target}", partial(_move, found, target))
+    elif not is_used and not (target / "lock").exists() and {one.name for one in target.glob("*")} - {"lost+found"}:
+        raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
+    changes.add(
+        f"prepare {target} for the user {SERVICE_USER}",
+        partial(target.mkdir, parents=True, exist_ok=True),
+        partial(target.chmod, 0o700),
+        partial(run, "chown", "-R", f"{SERVICE_USER}:", target),
+    )
+    if not target.is_relative_to(_STATE.resolve()):
+        quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
+        changes.put(UNITS / f"{SERVICE_UNIT}.d/data.conf", f"[Service]\nReadWritePaths={quoted}\n")
+
+
+def _move(source: Path | None, target: Path) -> None:
+    """Move data into a directory that may be the root of a volume. After a crash, a second call finishes the move.
+
+    The source keeps its name until all data is in the target. If it had to be copied, it stays as `data.moved`.
+    """
+    incoming = target / _INCOMING
+    target.mkdir(0o700, parents=True, exist_ok=True)
+    if source is not None:
+        shutil.rmtree(incoming, ignore_errors=True)
+        try:
+            source.rename(incoming)
+        except OSError:
+            shutil.copytree(source, incoming, symlinks=True)
+            run("sync", "--file-system", incoming)
+            source.rename(source.with_suffix(".moved"))
+    for entry in list(incoming.iterdir()):
+        entry.rename(target / entry.name)
+    incoming.rmdir()

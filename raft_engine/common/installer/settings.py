@@ -1,0 +1,86 @@
+"""Merges a node.toml into that of the machine, which may have been edited there, and checks the result."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+import tomllib
+from collections.abc import Mapping
+from functools import reduce
+from pathlib import Path
+from typing import Any, Final
+
+from raft_engine.common.installer.machine import ETC, ROOT, InstallError, run
+
+Settings = dict[str, Any]
+"""Values by their full names, such as `tls.cert`."""
+SETTINGS_FILE: Final = ETC / "node.toml"
+TUNING: Final = ("raft.", "storage.", "security.trusted_proxies", "tls.refuse", "tls.accept_expired")
+"""The settings that only an operator writes, and that fit every machine of a cluster."""
+RELOADED: Final = ("tls.", "security.")
+"""The settings that need no restart."""
+
+
+def parse_settings(text: str) -> Settings:
+    """Return the settings in a text.
+
+    Raises:
+        ValueError: The text is not TOML.
+    """
+    return _flat(tomllib.loads(text), "")
+
+
+def _flat(table: Mapping[str, Any], prefix: str) -> Settings:
+    found: Settings = {}
+    for key, value in table.items():
+        found |= _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {prefix + key: value}
+    return found
+
+
+def differing(one: Settings, other: Settings) -> list[str]:
+    return [name for name in one | other if one.get(name) != other.get(name)]
+
+
+def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
+    """Return the settings that were sent, except those that were edited on the machine.
+
+    A machine that was set up by hand has no `last_sent`. It keeps all that it has, and gets only new tuning.
+    """
+    base = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
+    edits = {name: present.get(name) for name in differing(present, base)} if present else {}
+    refused_here, refused_by_sender = edits.get("tls.refuse") or [], sent.get("tls.refuse")
+    if "tls.refuse" in edits and isinstance(refused_here, list) and isinstance(refused_by_sender, list):
+        edits["tls.refuse"] = list(dict.fromkeys(refused_here + refused_by_sender))
+    return {name: value for name, value in (sent | edits).items() if value is not None}
+
+
+def with_settings(text: str, settings: Settings) -> str:
+    """Return a node.toml with other settings and the same comments."""
+    import tomlkit  # a machine that has a node.toml runs this code in the node's environment
+
+    document: Any = tomlkit.parse(text)
+    for name in differing(parse_settings(text), settings):
+        *sections, key = name.split(".")
+        table = reduce(lambda outer, section: outer.setdefault(section, tomlkit.table()), sections, document)
+        if name in settings:
+            table[key] = settings[name]
+        else:
+            del table[key]
+    for section in [name for name, value in document.items() if value == {}]:
+        del document[section]
+    return tomlkit.dumps(document)
+
+
+def why_invalid(settings: Settings, credentials: Mapping[str, str], environment: Path) -> str:
+    """Return why the version in `environment` would not start, or "". `credentials` has the text of each setting's file."""
+    with tempfile.TemporaryDirectory(prefix="raft-", dir=ROOT / "run") as directory:
+        trial = settings | {name: name for name in credentials if name in settings} | {"data_dir": "data"}
+        lines = [f"{name} = {json.dumps(value, default=str, ensure_ascii=False)}\n" for name, value in trial.items()]
+        for name, text in {**credentials, "node.toml": "".join(lines)}.items():
+            Path(directory, name).touch(0o600)
+            Path(directory, name).write_text(text, "utf-8")
+        try:
+            run(environment / "bin/raft-engine", "check-config", "--config", Path(directory, "node.toml"))
+        except InstallError as error:
+            return str(error)
+    return ""

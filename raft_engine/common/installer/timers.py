@@ -1,0 +1,58 @@
+"""The timers for backups and repairs, each with a token and a context of its own."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from functools import partial
+from typing import Final, NamedTuple
+
+from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, property_of, run, text_of
+from raft_engine.common.installer.software import release_of
+
+_HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
+
+
+class Timer(NamedTuple):
+    """A timer's unit, the names of its two files in /etc/raft, and the role and owner of its token."""
+
+    unit: str
+    token: str
+    context: str
+    role: str
+    owner: str
+
+
+TIMERS: Final = {
+    "backups": Timer("raft-backup.timer", "backup.token", "raftctl.toml", "operate", "backup-timer"),
+    "repairs": Timer("raft-doctor-fix@{}.timer", "doctor-fix.token", "doctor-fix.toml", "admin", "repair-timer"),
+}
+
+
+def put_timers(request: Request, changes: Changes) -> None:
+    """Add the changes of the timers. An enabled timer always gets the present endpoints."""
+    report = changes.report
+    cluster = report.settings["cluster"]
+    if request.timers.get("repairs") and release_of(report.version) < [0, 5]:
+        raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
+    for name, timer in TIMERS.items():
+        unit, token, context = timer.unit.format(cluster), ETC / timer.token, text_of(ETC / timer.context)
+        is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
+        is_wanted = request.timers.get(name, is_on)
+        if is_on:
+            report.timers[name] = hashlib.sha256(text_of(token).strip().encode()).hexdigest()
+        if timer.token in request.files:
+            changes.put(token, request.files[timer.token])
+        if is_wanted and (not context or (request.endpoints and context.startswith(_HEADER))):
+            own = report.settings.get("advertise.management", report.settings["listen.management"])
+            values = {
+                "endpoints": request.endpoints or [own],
+                "cacert": report.settings.get("tls.ca"),
+                "token-file": timer.token,
+            }
+            lines = "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items() if value)
+            quoted = json.dumps(cluster)
+            changes.put(ETC / timer.context, f"{_HEADER}current-context = {quoted}\n\n[contexts.{quoted}]\n{lines}")
+        if is_wanted != is_on:
+            verb = "enable" if is_wanted else "disable"
+            changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))

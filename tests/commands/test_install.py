@@ -1,0 +1,306 @@
+"""`raft-engine install` on a directory that stands for a machine. No node is started."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import importlib
+import itertools
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from raft_engine.__main__ import main
+from raft_engine.commands.addresses import check_apart
+from raft_engine.common.installer import MODULES
+from raft_engine.common.installer.settings import merged, parse_settings, with_settings
+from raft_engine.errors import ConfigError
+from raft_engine.node_config import load_node_config
+from raft_engine.storage.identity import Identity, encode_identity
+from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
+from raftctl.credentials.machine_folder import Machine
+from raftctl.credentials.tokens import new_token
+from tests.ports import free_ports
+
+UNITS = Path(__file__).parents[2] / "deploy/systemd"
+SERVICE = "raft-engine.service"
+
+
+def describe(directory, cluster="orders", node=1):
+    folder = CertificateFolder(directory / "certs")
+    with folder.together():
+        folder.make_authority(cluster)
+        folder.issue([wanted_client("admin", role="admin")])
+        return folder, folder.put_machine(cluster, Machine(node, "127.0.0.1", *free_ports(2)), None)
+
+
+def append(path, text):
+    path.write_text(path.read_text() + text)
+
+
+def write_data(directory, node=1):
+    (directory / "log").mkdir(parents=True)
+    (directory / "log/segment").write_text("entries")
+    (directory / "lock").touch()
+    (directory / "identity.json").write_bytes(encode_identity(Identity("orders", node, "1", log_created=True)))
+
+
+class Host:
+    """The machine, with systemd's view of it. `calls` has the verbs that systemd got."""
+
+    def __init__(self, directory, monkeypatch, capsys):
+        self.root, self.calls, self.enabled, self._capsys = directory.resolve() / "machine", [], set(), capsys
+        self.etc, self.data = self.root / "etc/raft", self.root / "var/lib/raft"
+        for name in ("etc", "run/systemd/system"):
+            (self.root / name).mkdir(parents=True)
+        for module in map(importlib.import_module, MODULES):
+            for name, value in vars(module).items():
+                if isinstance(value, Path):
+                    monkeypatch.setattr(module, name, self.root / value.relative_to("/"))
+        self.folder, self.directory = describe(directory)
+        self.use("0.5.0")
+        monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(self.environment))
+        monkeypatch.setattr(subprocess, "run", self._run)
+
+    def use(self, version):
+        self.environment = self.root / f"opt/raft-{version}"
+        shutil.copytree(UNITS, self.environment / "share/raftctl/deploy/systemd")
+        append(self.environment / "share/raftctl/deploy/systemd" / SERVICE, f"# {version}\n")
+        for name in (f"lib/python3/site-packages/raftctl-{version}.dist-info", "bin/raft-engine"):
+            (self.environment / name).mkdir(parents=True)
+
+    def _run(self, words, **_options):
+        output = error = ""
+        match words:
+            case ["id", *_]:
+                output = str(os.getuid())
+            case [_, "check-config", _, path]:
+                try:
+                    config = load_node_config(path)
+                    check_apart(path, config.listen_management, config.listen_raft)
+                except ConfigError as invalid:
+                    error = str(invalid)
+            case ["systemctl", "show", *_, name, unit]:
+                starts = self.calls.count("start")
+                known = {"ActiveState": "active" * bool(starts), "UnitFileState": "enabled" * (unit in self.enabled)}
+                output = known.get(name, str(starts))
+            case ["systemctl", verb, *units]:
+                self.calls.append(verb)
+                self.enabled |= {*units} if verb == "enable" else set()
+        return SimpleNamespace(returncode=int(bool(error)), stdout=output, stderr=error)
+
+    def files(self):
+        return {path: path.is_file() and path.read_bytes() for path in self.root.rglob("*")}
+
+    def install(self, *options, code=0):
+        before = self.files()
+        assert main(["install", str(self.directory), "-o", "json", *options]) == code, self._capsys.readouterr()
+        assert (code != 5 and "--dry-run" not in options) or self.files() == before
+        return json.loads(self._capsys.readouterr().out)
+
+    def add_token(self):
+        self.folder.change_tokens(add=[line := new_token("read", "viewer").line])
+        return line
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch, capsys):
+    for name in MODULES:
+        importlib.import_module(name)
+    return Host(tmp_path, monkeypatch, capsys)
+
+
+def test_a_dry_run_lists_the_changes_and_a_second_call_makes_none(host):
+    assert host.install("--dry-run")["changes"] == host.install()["changes"]
+    assert (host.install()["changed"], host.calls.count("start")) == (False, 1)
+    assert (host.etc / "node-1.key").stat().st_mode & 0o777 == 0o600
+    assert (host.etc / "data").resolve() == host.data
+    assert f"\nStateDirectory={host.data.name}\n" in (UNITS / SERVICE).read_text()
+
+
+@pytest.mark.parametrize(("cluster", "node"), [("orders", 2), ("billing", 1), ("orders", 1)])
+def test_another_node_or_cluster_is_refused_even_under_the_same_name(host, tmp_path, cluster, node):
+    host.install()
+    _, host.directory = describe(tmp_path / "other", cluster, node)
+    host.install(code=5)
+
+
+def test_the_data_of_another_node_is_refused(host):
+    write_data(host.data, node=2)
+    assert "node 2" in host.install(code=5)["error"]
+
+
+def test_a_taken_port_and_a_full_disk_are_refused(host, monkeypatch):
+    port = int(load_node_config(host.directory / "node.toml").listen_raft.rpartition(":")[2])
+    with socket.create_server(("127.0.0.1", port)):
+        assert str(port) in host.install(code=5)["error"]
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: SimpleNamespace(free=7_000_000))
+    assert "7 MB" in host.install(code=5)["error"]
+
+
+@pytest.mark.parametrize("kind", ["token", "certificate", "refusal"])
+def test_an_older_copy_needs_an_override(host, tmp_path, kind):
+    line = host.add_token()
+    host.install()
+    older = shutil.copytree(host.directory, tmp_path / "older")
+    if kind == "token":
+        host.folder.change_tokens(revoke=[line])
+    elif kind == "certificate":
+        host.folder.issue([wanted_node(1, [])], renew=True)
+    else:
+        file = host.directory / "node.toml"
+        file.write_text(file.read_text().replace("[tls]", f'[tls]\nrefuse = ["sha256:{"0" * 64}"]'))
+    assert host.install()["needs_restart"] is False
+    host.directory = older
+    host.install("--dry-run", code=5)
+    host.install(code=5)
+    assert host.install("--allow-revoked")["changed"]
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+@pytest.mark.parametrize("version", ["0.4", "0.5"])
+def test_a_token_that_was_revoked_before_the_adoption_does_not_return(host, version, is_adopted):
+    revoked, file = host.add_token(), host.folder.tokens_file
+    older = file.read_text()
+    host.folder.change_tokens(revoke=[revoked])
+    if version == "0.4":
+        older = re.sub("#.*", "", older)
+        (host.directory / "tokens").write_text(re.sub("#.*", "", file.read_text()))
+    shutil.copytree(host.directory, host.etc)
+    if is_adopted:
+        host.install()
+    file.write_text(older)
+    new = host.add_token()
+    error = host.install(code=5)["error"]
+    assert (revoked.id in error, new.id in error) == (True, False)
+    host.folder.change_tokens(revoke=[revoked])
+    assert new.id in str(host.install()["changes"])
+
+
+def test_a_revocation_outlives_its_comment(host):
+    file = host.directory / "tokens"
+    oldest, line = file.read_text(), host.add_token()
+    host.folder.change_tokens(revoke=[line])
+    host.install()
+    file.write_text(oldest)
+    host.install()
+    append(file, f"{line}\n")
+    assert line.id in host.install(code=5)["error"]
+
+
+def test_a_line_may_be_appended_by_hand(host):
+    host.install()
+    append(host.directory / "tokens", "read ann cert:ann.example.com\n")
+    assert "ann.example.com" in str(host.install()["changes"])
+
+
+@pytest.mark.parametrize("added", [{}, {"of_a_later_version": 1}])
+def test_a_stored_record_keeps_a_token_revoked(host, added):
+    host.install()
+    record = json.loads((Path(__file__).parent / "golden/installed-1/installed.json").read_text())
+    (host.etc / "installed.json").write_text(json.dumps(record | added))
+    append(host.directory / "tokens", f"write shop sha256:{'ea26b4d6' * 8}\n")
+    assert "ea26b4d6 of shop" in host.install(code=5)["error"]
+
+
+def test_edits_on_both_sides_are_merged_and_the_node_is_not_restarted(host):
+    host.install()
+    append(host.etc / "node.toml", "[raft]\nheartbeat_interval_ms = 20  # ours\n")
+    append(host.directory / "node.toml", "[storage]\nsnapshots_to_keep = 2\n")
+    (kept,) = host.install()["kept"]
+    text = (host.etc / "node.toml").read_text()
+    assert ("heartbeat_interval_ms" in kept, "= 20  # ours" in text, "snapshots_to_keep = 2" in text) == (True,) * 3
+    assert (host.install()["needs_restart"], host.calls.count("start")) == (True, 1)
+    host.calls.append("start")
+    assert host.install()["needs_restart"] is False
+
+
+@pytest.mark.parametrize("edit", ["[raft]\nnonsense = 1\n", "[[["])
+def test_an_invalid_edit_does_not_block_credentials(host, edit):
+    host.install()
+    append(host.etc / "node.toml", edit)
+    line = host.add_token()
+    assert line.id in str(host.install(code=3)["changes"])
+    assert str(line) in (host.etc / "tokens").read_text()
+    assert (host.etc / "node.toml").read_text().endswith(edit)
+
+
+def test_a_machine_without_a_record_keeps_its_settings_and_gets_new_tuning():
+    present, sent = {"data_dir": "/srv", "raft.a": 1}, {"data_dir": "data", "raft.a": 2, "raft.b": 3, "tls.ca": "ca.crt"}
+    assert merged(present, sent, {}) == present | {"raft.b": 3}
+
+
+def test_refused_certificates_of_both_sides_add_up():
+    assert merged({"tls.refuse": ["a"]}, {"tls.refuse": ["b"]}, {"x": 1}) == {"tls.refuse": ["a", "b"]}
+
+
+@pytest.mark.parametrize("text", ["[raft]\na = 1\n", "raft.a = 1\n", "raft = { a = 1 }\n", "[x.y.1]\nz = 1\n[raft]\n"])
+@pytest.mark.parametrize("wanted", [{"top": 1}, {"raft.a": 2, "raft.b": [3], "tls.c": "d"}])
+def test_settings_are_written_into_any_form_of_toml(text, wanted):
+    assert parse_settings(with_settings(text, wanted)) == wanted
+
+
+def test_a_new_version_replaces_only_unedited_units_and_an_earlier_one_is_refused(host):
+    host.install()
+    units = host.root / "etc/systemd/system"
+    append(units / "raft-backup.timer", "# ours")
+    host.use("0.6.0")
+    assert host.install()["needs_restart"]
+    assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.6.0", "ours"]
+    host.use("0.5.1")
+    assert "0.6.0" in host.install(code=5)["error"]
+
+
+def test_a_token_in_the_directory_installs_its_timer(host):
+    (host.directory / "doctor-fix.token").write_text("secret")
+    assert "secret" not in str(host.install())
+    assert "raft-doctor-fix@orders.timer" in host.enabled
+
+
+def test_the_data_of_a_running_node_is_not_moved(host):
+    write_data(host.directory / "data")
+    with (host.directory / "data/lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert "running" in host.install(code=5)["error"]
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("is_other_volume", [False, True])
+@pytest.mark.parametrize("point", range(20))
+def test_a_killed_installation_is_finished_with_the_data_of_the_foreground_node(host, monkeypatch, point, is_other_volume):
+    write_data(host.directory / "data")
+    numbers = itertools.count()
+
+    def rename(source, target):
+        if next(numbers) == point:
+            raise SystemExit
+        if is_other_volume and target.name == ".incoming":
+            raise OSError(errno.EXDEV, "another volume")
+        os.rename(source, target)  # noqa: PTH104 (the method is replaced)
+
+    monkeypatch.setattr(Path, "rename", rename)
+    monkeypatch.setattr(Path, "replace", rename)
+    with pytest.raises(SystemExit):
+        host.install()
+    host.install()
+    assert sorted(one.name for one in host.data.rglob("*")) == ["identity.json", "lock", "log", "segment"]
+    assert (host.calls.count("start"), host.install()["changed"]) == (1, False)
+
+
+@pytest.mark.slow
+def test_the_installer_needs_only_the_standard_library(tmp_path):
+    from raftctl.runbook.apply import delivery
+
+    request = [{name: delivery._source(name) for name in MODULES}, {"cluster": "orders", "node": 1, "dry_run": True}]
+    (tmp_path / "etc").mkdir()
+    words, variables = [sys.executable, "-IS", "-c", delivery._LOAD], {"RAFT_INSTALL_ROOT": str(tmp_path)}
+    assert "systemd" in subprocess.check_output(words, input=json.dumps(request), env=variables, text=True)
