@@ -18,13 +18,15 @@ from raftctl.commands.credential_steps import (
     folder_at,
     other_context,
     tell,
-    tell_copies,
     tell_how_to_hand_over,
     tell_of_others,
     tell_of_tokens,
+    tell_to_deliver,
+    to_apply,
 )
 from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
 from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
+from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
 from raftctl.credentials.certificate_folder import (
     AUTHORITY_DAYS,
@@ -36,8 +38,9 @@ from raftctl.credentials.certificate_folder import (
     wanted_node,
 )
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine
-from raftctl.credentials.machines import context_of, copy_to, machines_of
-from raftctl.credentials.tokens import check_role
+from raftctl.credentials.machines import context_of, machines_of
+from raftctl.credentials.renewal import FOLDER
+from raftctl.credentials.tokens import check_role, owner_name
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -66,13 +69,15 @@ def ca(
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
     """
-    folder = folder_at(session, directory)
+    folder = folder_at(session, directory, may_be_absent=bool(domain), new="" if renew or drop_earlier else domain or "")
     if drop_earlier:
         _drop_earlier(session, folder)
     else:
         _show_made(session, [folder.make_authority(domain, days or AUTHORITY_DAYS, renew=renew)])
     authority = folder.certificate("ca")
-    tell_copies(session, folder, f"Copy {authority}, but never ca.key, to every client and node", lambda _one: [authority])
+    tell_to_deliver(session, folder, str(authority))
+    if not session.flags.dry_run:
+        session.output.note(f"Copy {authority}, but never ca.key, to every client.")
 
 
 def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
@@ -81,7 +86,7 @@ def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
     would = "would trust" if session.flags.dry_run else "trusts"
     text = f"{path} {would} only the newest CA; dropped: {', '.join(dropped) or 'none'}"
     kind = "plan" if session.flags.dry_run else "certificates"
-    session.output.show(kind, {"dropped": dropped}, [text], names=[path])
+    session.output.show(kind, {"dropped": dropped, "changed": bool(dropped)}, [text], names=[path])
 
 
 @timeout_means(None)
@@ -115,7 +120,7 @@ def node(
     _show_made(session, made)
     for (node_id, _own), new in zip(typed, made, strict=True):
         if node_id in moved:
-            _tell_of_move(session, folder, moved[node_id], new, settings.get(node_id))
+            _tell_of_move(session, folder, moved[node_id], settings.get(node_id))
         elif lost := [name for name in before.get(node_id, ()) if name not in new.about.names]:
             both = Command("cert node", f"{node_id}={','.join([*lost, *_own, *shared])}", renew=True)
             session.output.warn(
@@ -127,29 +132,25 @@ def node(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml."
         )
     else:
-        _tell_of_nodes(
-            session, folder, [new for (node_id, _own), new in zip(typed, made, strict=True) if node_id not in moved]
-        )
+        _tell_of_nodes(session, folder, len(made) - len(moved))
 
 
-def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine, made: Made, settings: Path | None) -> None:
+def _tell_of_nodes(session: Session, folder: CertificateFolder, renewed: int) -> None:
+    if renewed:
+        tell_to_deliver(session, folder, "the new certificates and keys")
+
+
+def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine, settings: Path | None) -> None:
     """Print the steps that move a member to its new address. `settings` is its node.toml, if that file
     is here.
     """
     steps = Advice(
-        copy_to(folder, machine, [made.certificate, made.key, *filter(None, [settings])]),
         Advice(None if settings else f"on the machine, write the address {machine.host} into {SETTINGS_FILE}"),
-        Advice(f"on the machine, restart node {machine.node_id}"),
+        Advice(f"restart node {machine.node_id}") if machine.is_local else to_apply(folder),
         Command("member set-address", machine.short, **other_context(folder)),
     )
     changed = f"{settings} has the new address. " if settings else ""
     tell(session, f"{changed}To move node {machine.node_id} to {machine.place[0]}:", steps)
-
-
-def _tell_of_nodes(session: Session, folder: CertificateFolder, made: Sequence[Made]) -> None:
-    if files := {new.certificate.stem: [new.certificate, new.key] for new in made}:
-        what = "Copy each certificate and its key to the machine of its node"
-        tell_copies(session, folder, what, lambda one: files.get(f"node-{one.node_id}", []))
 
 
 @timeout_means(None)
@@ -172,13 +173,19 @@ def client(
     """Create client certificates, signed by the CA.
 
     The tokens file on the nodes gives each client a role. --role updates the tokens file in the
-    certificate directory; copy that file to every node afterwards.
+    certificate directory; cluster apply brings that file to the nodes.
     """
     if role is not None:
         check_role(role)
     folder = folder_at(session, directory)
     wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id) for name in names]
+    if new_id and role is None:  # the new key overwrites the working key, so it needs the same role
+        wanted = [one._replace(role=_role_of(folder, one.stem)) for one in wanted]
     _issue_all(session, folder, wanted, renew=renew or new_id)
+
+
+def _role_of(folder: CertificateFolder, stem: str) -> str:
+    return next((line.role for line in folder.lines_of(stem)), "") if folder.certificate(stem).exists() else ""
 
 
 @timeout_means(None)
@@ -202,7 +209,7 @@ def renew(
     clients = [file.stem for file in folder.files() if file.stem.startswith("client-")]
     stems = [] if names else [*nodes, *filter(folder.lines_of, clients)]
     for name in names or ():
-        stem = next((stem for stem in (*nodes, *clients) if name.lower() in {stem, stem.partition("-")[2]}), None)
+        stem = next((stem for stem in (*nodes, *clients) if owner_name(name) in {stem, stem.partition("-")[2]}), None)
         if stem is None:
             hint = folder.renewing("ca") if name == "ca" else Advice("see", folder.command(Command("cert show")))
             raise CtlError("not_found_here", f"{folder.path} has no node or client {printable(name)}", hint=hint)
@@ -249,7 +256,7 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
             session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
     if set(folder.tokens()) != tokens:
         tell_of_tokens(session, folder)
-    _tell_of_nodes(session, folder, [new for one, new in zip(wanted, made, strict=True) if one.is_node])
+    _tell_of_nodes(session, folder, len(made) - len(clients))
     tell_how_to_hand_over(session, folder, [new.certificate for _one, new in clients])
 
 
@@ -269,11 +276,10 @@ def show(
     For a node, show the certificate that it presents, and whether raftctl trusts it. HOST:PORT may also
     be the node's raft address.
     """
-    folder = folder_at(session, directory)
     if file is not None and _is_address(file):
-        _show_node(session, file, folder.certificate("ca"))
+        _show_node(session, file, path_of(str(directory or FOLDER), "--dir", code="usage") / "ca.crt")
         return
-    files = folder.files() if file is None else [path_of(file, "FILE", code="usage")]
+    files = (folder := folder_at(session, directory)).files() if file is None else [path_of(file, "FILE", code="usage")]
     if not files:
         hint = folder.command(Command("cert ca", domain=NAME))
         raise CtlError("not_found_here", f"there are no certificates in {folder.path}", hint=hint)
@@ -294,7 +300,7 @@ def _show_node(session: Session, text: str, authority: Path) -> None:
     about, distrust = inspect(url, Tls(trusted, settings.cert, settings.key), settings.request_timeout_s)
     data = {"url": url, **_data(about), "trusted": distrust is None, "distrust": distrust}
     lines = [*_details(about), f"trusted:     {'yes' if distrust is None else f'no: {distrust}'}"]
-    session.output.show("certificates", {"items": [data]}, lines, items=[data], names=[url])
+    session.output.show_items("certificates", [data], lines, names=[url])
 
 
 def _issue(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> Sequence[Made]:
@@ -310,7 +316,7 @@ def _show_made(session: Session, made: Sequence[Made]) -> None:
     kind, did = ("plan", "would make") if session.flags.dry_run else ("certificates", "made")
     items = [{"file": str(one.certificate), "key": str(one.key), **_data(one.about)} for one in made]
     lines = [f"{did} {one.certificate} and {one.key.name}, valid {_validity(one.about)}" for one in made]
-    session.output.show(kind, {"items": items}, lines, items=items, names=[one.certificate for one in made])
+    session.output.show_items(kind, items, lines, names=[one.certificate for one in made])
 
 
 def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details: bool) -> None:
@@ -319,7 +325,7 @@ def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details
     view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
     if details:
         view = [line for _file, about in found for line in ("", *_details(about))][1:]
-    session.output.show("certificates", {"items": items}, view, items=items, names=[file for file, _about in found])
+    session.output.show_items("certificates", items, view, names=[file for file, _about in found])
 
 
 def _details(about: Certificate) -> list[str]:
@@ -378,9 +384,9 @@ def _data(about: Certificate) -> dict[str, object]:
 def _parse_node(text: str) -> tuple[int, list[str]]:
     """Return the id and the hosts in `1=10.0.0.1,n1.example.com`."""
     node_id, equals, hosts = text.partition("=")
-    if not (node_id.isascii() and node_id.isdecimal() and 0 < int(node_id) < 2**63) or (equals and not hosts.strip(", ")):
+    if not 0 < (number := id_in(node_id) or 0) < 2**63 or (equals and not hosts.strip(", ")):
         raise usage(f"{text!r} is not a valid node", "write the node's id and the address of its machine, as in 1=10.0.0.1")
-    return int(node_id), [_host(part) for part in hosts.split(",") if part.strip()]
+    return number, [_host(part) for part in hosts.split(",") if part.strip()]
 
 
 def _host(text: str) -> str:

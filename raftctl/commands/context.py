@@ -16,6 +16,7 @@ from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.manifest import read_manifest
+from raftctl.config.node_number import id_in
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.config.settings import OutputFormat
@@ -36,19 +37,13 @@ def list_contexts(session: Session) -> None:
         for name, entry in sorted(config.contexts.items())
     ]
     rows = [
-        [
-            "*" if item["current"] else "",
-            str(item["name"]),
-            without_passwords(", ".join(config.contexts[str(item["name"])].endpoints)),
-        ]
-        for item in items
+        ["*" if name == current else "", name, without_passwords(", ".join(entry.endpoints))]
+        for name, entry in sorted(config.contexts.items())
     ]
     table = Table([Column(""), Column("NAME"), Column("ENDPOINTS")], rows)
     if not items:
         session.output.note(Advice("no contexts yet; to add one", Command("context add", NAME, endpoint=URL)))
-    session.output.show(
-        "contexts", {"items": items}, [table] if items else [], items=items, names=[item["name"] for item in items]
-    )
+    session.output.show_items("contexts", items, [table] if items else [], names=[item["name"] for item in items])
 
 
 def show(
@@ -76,14 +71,19 @@ def _flat(value: object) -> str:
 
 def use(session: Session, name: ContextArgument) -> None:
     """Make a context the current one."""
+    changed = read_config().current_context != name
     if session.flags.dry_run:
-        session.output.show("plan", {"use": name}, [f"would make {name} the current context"], names=[name])
+        session.output.show(
+            "plan", {"use": name, "changed": changed}, [f"would make {name} the current context"], names=[name]
+        )
         return
     use_context(name)
     for winner in ("ENDPOINT", "CONTEXT"):
         if variable(winner) not in {None, name}:
             session.output.warn(f"RAFTCTL_{winner} is set and takes precedence in this shell; run: unset RAFTCTL_{winner}")
-    session.output.show("context", {"name": name, "current": True}, [f"current context: {name}"], names=[name])
+    session.output.show(
+        "context", {"name": name, "current": True, "changed": changed}, [f"current context: {name}"], names=[name]
+    )
 
 
 def add(
@@ -92,7 +92,7 @@ def add(
     driver: Annotated[
         list[str] | None,
         typer.Option(
-            "--driver", metavar="NODE=http|local|manual", help="How runbooks stop and start this node; repeatable."
+            "--driver", metavar="[NODE=]DRIVER", help="Driver of one node or of all: http, ssh, local or manual; repeatable."
         ),
     ] = None,
     from_kubeadm: Annotated[
@@ -127,7 +127,8 @@ def add(
         manifest=str(path) if from_kubeadm else None,
         # Any other output format applies only to this command.
         output=flags.output.value if flags.output is OutputFormat.WIDE else None,
-        nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items()},
+        driver=drivers.get(None),
+        nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items() if node_id is not None},
     )
     if flags.dry_run:
         session.output.show("plan", {"add": name}, [f"would add the context {name}"], names=[name])
@@ -158,12 +159,12 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     )
 
 
-def _parse_driver(text: str) -> tuple[int, str]:
-    node_id, equals, word = text.partition("=")
-    if not equals or not node_id.isdecimal() or word not in {"http", "local", "manual"}:
-        hint = "write --driver 3=http, 3=local or 3=manual; the command driver is set in the configuration file"
+def _parse_driver(text: str) -> tuple[int | None, str]:
+    node_id, equals, word = text.rpartition("=")
+    if ((node := id_in(node_id)) is None and equals) or word not in {"http", "ssh", "local", "manual"}:
+        hint = "write --driver ssh, or 3=http, 3=local or 3=manual for one node; the command driver is set in the configuration file"
         raise usage(f"--driver {text}: not a valid driver", hint)
-    return int(node_id), word
+    return node, word
 
 
 def absolute_file(path: Path | None, option: str) -> str | None:

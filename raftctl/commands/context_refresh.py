@@ -52,12 +52,12 @@ def refresh(session: Session) -> None:
     urls = tuple({reached.get(node) or endpoint_url(address.management, f"node {node}"): None for node, address in members})
     added = [url for url in urls if url not in entry.endpoints]
     removed = [url for url in entry.endpoints if url not in urls]
-    data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed}
     parts = [f"added {listed(added)}"] if added else []
     parts += [f"removed {listed(removed)}"] if removed else []
     given = {name: getattr(session.flags, name) for name in _FILES}
     files = {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in given.items() if path is not None}
     parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
+    data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed, "changed": bool(parts)}
     what = "; ".join(parts) or "its endpoints already match the members"
     if session.flags.dry_run:
         session.output.show(

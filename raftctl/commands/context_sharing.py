@@ -4,14 +4,14 @@ colleague.
 
 from __future__ import annotations
 
-import hashlib
 import re
 import ssl
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
+from urllib.parse import urlsplit
 
 import msgspec
 import typer
@@ -19,6 +19,7 @@ import typer
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, read_credentials
 from raftctl.advice import FILE, NAME, Advice, Command, Labelled
+from raftctl.commands.credential_steps import check_confirmed
 from raftctl.config.access_file import VERSION, AccessFile, read_access
 from raftctl.config.editing import add_context, change_context, check_name
 from raftctl.config.endpoint_url import endpoint_url
@@ -26,14 +27,19 @@ from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import as_config_error, read_text
-from raftctl.config.settings import Flags, Settings
-from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.config.settings import Engine, Flags, Settings
+from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
+from raftctl.credentials.folder_choice import cluster_of, reported_name
 from raftctl.credentials.secret_files import PUBLIC, SECRET, NewFile, write
+from raftctl.credentials.tokens import digest_of
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.render import Part
 from raftctl.session import Session
 from raftctl.text import printable
+
+_KEY: Final = re.compile(r"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----[^-]+-----END [A-Z0-9 ]+-----", re.MULTILINE)
+"""One private key. OpenSSL uses only the first key of a file, and the rest may be other secrets."""
 
 
 @timeout_means(None)
@@ -46,7 +52,7 @@ def export(
     """Write one file that gives a colleague access to the cluster.
 
     The file holds the endpoints and the CA certificate of the context, and the credential that you pass
-    with --cert or --token-file. Your own credential is not included.
+    with --cert or --token-file. Your own credential is not included, and the key of a CA or a node is refused.
     """
     flags, settings = session.flags, session.settings
     name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file
@@ -56,6 +62,12 @@ def export(
         make, pack = Command("cert client", NAME, role="operate"), Command("context export", cert=FILE)
         hint = Advice("make a certificate", make, "then export it", pack)
         raise usage("pass the colleague's credential with --cert or --token-file", hint)
+    if flags.cert and flags.token_file:
+        raise usage(
+            "an access file holds only one credential", "pass either --cert or --token-file; the CA is included anyway"
+        )
+    folder = CertificateFolder(settings.cacert.parent) if settings.cacert else None
+    check_confirmed(session, reported_name(settings) or (folder and cluster_of(folder, settings)) or "")
     theirs = Settings(Flags(endpoint=settings.endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
     cert, key = (theirs.cert, theirs.key or theirs.cert) if flags.cert else (None, None)
     with as_config_error():
@@ -67,16 +79,19 @@ def export(
         entry.engine,
         cacert=_pem(files.authorities),
         cert=_pem(files.chain),
-        key=read_text(key) if key else "",
+        key=found[0] + "\n" if key and (found := _KEY.search(read_text(key))) else "",
         token=(flags.token_file and theirs.token) or "",
     )
+    if holder := _other_holder(access, _checked(access, source)):
+        message = f"{source} is the certificate of {holder}, whose key is never exported"
+        raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
     path = path_of(str(to or f"{source.stem.removeprefix('client-')}-{name}.toml"), "--to", code="usage")
     if str(path) == "-":
         raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
     if not flags.dry_run:
         write([NewFile(path, access.encoded())], replaces=_is_access_file(path), hint="name another file with --to")
-    if settings.cacert is not None:
-        _warn_if_not_admitted(session, CertificateFolder(settings.cacert.parent), source, files.chain, access.token)
+    if folder is not None:
+        _warn_if_not_admitted(session, folder, source, files.chain, access.token)
     view: list[Part] = [f"would write {printable(str(path))}"]
     if not flags.dry_run:
         said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
@@ -85,13 +100,29 @@ def export(
     session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
 
 
+def _other_holder(access: AccessFile, files: Credentials) -> str:
+    """Return "a CA" or "a node" if the key of an access file can act as one, otherwise "".
+
+    The certificate decides, not the name of its file. Some CAs give every certificate the purpose of a
+    server, so that purpose is not enough. A member of etcd has no special name, so any host counts there.
+    """
+    if not files.chain:
+        return ""
+    own = files.chain[0]
+    if own.is_authority or own in files.authorities:
+        return "a CA"
+    hosts = own.names if access.engine == Engine.ETCD else [urlsplit(url).hostname or "" for url in access.endpoints]
+    is_server = own.serves("serverAuth") and any(map(own.covers, hosts))
+    return "a node" if is_server or any(re.match(r"node-[0-9]+\.", host) for host in own.hosts) else ""
+
+
 def _warn_if_not_admitted(
     session: Session, folder: CertificateFolder, source: Path, chain: Sequence[Certificate], token: str
 ) -> None:
     """Warn if the tokens file next to the CA lacks the credential. This is only a warning, as the nodes
     may have a different file.
     """
-    hosts, digest = chain[0].hosts if chain else (), hashlib.sha256(token.encode()).digest()
+    hosts, digest = chain[0].hosts if chain else (), digest_of(token)
     with suppress(CtlError):
         lines = folder.tokens()
         if lines and not any(line.digest == digest if token else line.host in hosts for line in lines):
@@ -129,7 +160,10 @@ def import_context(
         error.add_hint("choose a name", Command("context import", file, name=NAME))
         raise
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
-    owner = next(iter(chain[0].hosts), "").partition(".")[0] if (chain := _checked(access, file).chain) else ""
+    files = _checked(access, file)
+    if holder := _other_holder(msgspec.structs.replace(access, endpoints=endpoints), files):
+        session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
+    owner = next(iter(files.chain[0].hosts), "").partition(".")[0] if files.chain else ""
     # The hint for renewing the certificate needs the owner's name.
     stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"
     folder = config_path().absolute().parent / "credentials" / name
@@ -150,6 +184,9 @@ def import_context(
                 unchanged=True,
                 hint=hint,
             )
+        with suppress(CtlError):  # there may be no earlier certificate
+            if present and files.chain and certificates_in(wanted["cert"].path)[0].not_before > files.chain[0].not_before:
+                session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
         if session.flags.dry_run:
             session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
             return

@@ -4,24 +4,49 @@ change of its files.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from raftctl.advice import Advice, Command, Labelled
-from raftctl.config.paths import path_of
+from raftctl.client.context_members import context_with
 from raftctl.config.settings import Flags, Settings
 from raftctl.credentials.certificate_folder import CertificateFolder
-from raftctl.credentials.machine_folder import Machine
-from raftctl.credentials.machines import context_of, copies
+from raftctl.credentials.folder_choice import choose_folder, cluster_of, is_name_of, reported_name
+from raftctl.credentials.machines import context_of, machines_in_use
 from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import has_admin
+from raftctl.credentials.tokens import has_admin, owner_name
 from raftctl.session import Session
+from raftctl.text import printable
 
 
-def folder_at(session: Session, directory: Path | None) -> CertificateFolder:
-    """Return the certificate directory that `--dir` names."""
-    path = Path(FOLDER) if directory is None else path_of(str(directory), "--dir", code="usage")
-    return CertificateFolder(path, dry_run=session.flags.dry_run)
+def folder_at(session: Session, directory: Path | None, *, may_be_absent: bool = False, new: str = "") -> CertificateFolder:
+    """Return the certificate directory of the cluster that the command line names. See `choose_folder`.
+
+    Args:
+        new: The name of a cluster that the command may create. A context of another name is then ignored.
+
+    Raises:
+        CtlError: The directory is not that of the cluster that `-c`, `-e` or `--confirm` names.
+    """
+    settings = session.settings
+    if name := context_with(settings):
+        settings = Settings(session.flags.but(context=name))
+    if new and not (settings.context_or_none and is_name_of(reported_name(settings) or settings.context_name or "", new)):
+        settings, directory = Settings(session.flags.but(context=None, endpoint=())), directory or Path(FOLDER)
+    folder = choose_folder(settings, directory, may_be_absent=may_be_absent or bool(new))
+    cluster = cluster_of(folder, settings) or new
+    check_confirmed(session, cluster)
+    if directory is None and folder.path != Path(FOLDER):
+        session.output.note(f"using {folder.path}" + f", the directory of cluster {printable(cluster)}" * bool(cluster))
+    return folder
+
+
+def check_confirmed(session: Session, cluster: str) -> None:
+    """Check `--confirm` against a cluster's name or domain. `cluster` is empty if neither is known."""
+    if session.flags.confirm and not cluster:
+        session.output.warn("--confirm was not checked, because the name of the cluster is not known here")
+    elif cluster == reported_name(session.settings) or not is_name_of(session.flags.confirm or "", cluster):
+        session.check_name(cluster)
 
 
 def other_context(folder: CertificateFolder) -> dict[str, str]:
@@ -39,41 +64,29 @@ def tell(session: Session, heading: str, steps: Advice | Command) -> None:
         session.output.note(Labelled("  ", steps))
 
 
-def tell_copies(
-    session: Session, folder: CertificateFolder, what: str, files_for: Callable[[Machine], Sequence[Path]]
-) -> None:
-    """Print the commands that bring changed files to the nodes, and the command that confirms the result.
+def to_apply(folder: CertificateFolder) -> Command:
+    return folder.command(Command("cluster apply", **other_context(folder)))
 
-    Args:
-        session: The session that prints the commands.
-        folder: The certificate directory, which knows the machines.
-        what: Says what has changed and where it must go, without a full stop.
-        files_for: Returns the files for a machine.
-    """
-    steps = copies(folder, files_for)
-    if steps is None and not session.flags.dry_run:
-        session.output.note(f"{what}.")
-    elif steps:
-        tell(session, f"{what}:", steps)
-        tell(
-            session,
-            "The nodes need no restart. To check that they have loaded the change:",
-            Command("doctor", **other_context(folder)),
-        )
+
+def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> None:
+    """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
+    machines = machines_in_use(folder) if context_of(folder) or folder.machines else []
+    if any(not one.is_local for one in machines):
+        tell(session, f"To bring {files} to the nodes:", to_apply(folder))
+    elif not (machines and folder.machines) and not session.flags.dry_run:
+        session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")
 
 
 def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
     """Say what to do with a tokens file that has changed."""
     if not session.flags.dry_run and not has_admin(folder.tokens()):
         session.output.warn(f"{folder.tokens_file} has no admin, so members cannot be changed and nodes cannot be rebuilt")
-    tell_copies(
-        session, folder, f"{folder.tokens_file} has changed. Copy it to every node", lambda _one: [folder.tokens_file]
-    )
+    tell_to_deliver(session, folder, str(folder.tokens_file))
 
 
 def tell_of_others(session: Session, folder: CertificateFolder, name: str, new: str) -> None:
     """Print the credentials that an owner has in addition to the credential with the id `new`."""
-    if others := [line.id for line in folder.tokens() if line.name == name and line.id != new]:
+    if others := [line.id for line in folder.tokens() if owner_name(line.name) == name and line.id != new]:
         heading = f"The earlier credentials of {name} stay valid. When they are no longer used, revoke them:"
         tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(others))))
 

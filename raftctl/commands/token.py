@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import sys
 from collections import Counter
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from raft_engine.common.certificates import utc
 from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
@@ -22,9 +24,12 @@ from raftctl.commands.completers import complete_roles, complete_tokens
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
 from raftctl.commands.options import CertDirOption
 from raftctl.config.paths import path_of
-from raftctl.config.reading import STANDARD_INPUT
+from raftctl.config.reading import STANDARD_INPUT, read_text
+from raftctl.credentials.certificate_folder import certificates_in
+from raftctl.credentials.folder_choice import cluster_of
+from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.secret_files import NewFile
-from raftctl.credentials.tokens import has_admin, has_id, new_token
+from raftctl.credentials.tokens import TOKENS_FILE, digest_of, has_admin, has_id, new_token, owner_name
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.folding import Verbatim
@@ -56,11 +61,9 @@ def create(
         raise usage("the role comes first", Command("token create", name, role))
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
-    folder = folder_at(session, directory)
-    is_added, is_piped = (
-        directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists(),
-        str(to) == STANDARD_INPUT,
-    )
+    folder = folder_at(session, directory, may_be_absent=True)
+    is_added = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
+    is_piped = str(to) == STANDARD_INPUT
     if session.flags.dry_run:
         text = f"would write a token to {path}" + f", and its hash to {folder.tokens_file}" * is_added
         session.output.show("plan", {"file": str(path)}, [text], names=[path])
@@ -81,15 +84,16 @@ def create(
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
-        data = {"id": created.line.id, "role": role, "name": name, "file": str(path), "line": str(created.line)}
+        data = {"id": created.line.id, "role": role, "name": created.line.name, "file": str(path), "line": str(created.line)}
         session.output.show("token", data, [Verbatim(created.line)], names=[created.line])
         session.output.note("That line is for the tokens file. It has only the hash of the token.")
         session.output.note(f"The token is in {path}, and its id is {created.line.id}.")
     if is_added:
         tell_of_tokens(session, folder)
-        tell_of_others(session, folder, name, created.line.id)
+        tell_of_others(session, folder, created.line.name, created.line.id)
     else:
         session.output.note(f"there is no {folder.tokens_file} here, so add the line to the tokens file on each node")
+        session.output.note("If the cluster has its certificates elsewhere, create a token with --dir instead.")
 
 
 class _Row(NamedTuple):
@@ -112,25 +116,33 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
 
     The list comes from certs/tokens. If that file is missing, or with --context or --endpoint, it comes
     from the nodes. Nodes never reveal a token's hash, so a token's id is shown only for nodes whose
-    tokens file equals the local one.
+    tokens file equals the local one. A certificate's expiry is shown if certs/ has that certificate.
     """
-    folder = folder_at(session, directory)
-    asks = directory is None and (session.flags.context or session.flags.endpoint or not folder.tokens_file.exists())
+    asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
     own: list[TokenLine] = []
+    expiries: dict[str | None, str] = {}
     with suppress(CtlError) if asks else nullcontext():
+        folder = folder_at(session, directory)
         own = list(dict.fromkeys(folder.tokens(must_exist=True)))
+        for file in folder.files():
+            with suppress(CtlError):  # a damaged certificate must not hide the list
+                about = certificates_in(file)[0]
+                expiries |= {host: utc(about.not_after) for host in about.hosts if has_id(host)}
     found = _of_nodes(session, own) if asks else [(_row(line), []) for line in own]
-    items = [{**one._asdict(), "nodes": nodes if asks else None} for one, nodes in found]
+    items: list[dict[str, object]] = []
     columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL"), *([Column("NODES")] if asks else [])]
     rows: list[list[Cell | str]] = []
     for one, nodes in found:
         credential = f"certificate {owner_of(one.certificate)}" if one.certificate else "token"
         credential = f"any {credential}" if one.certificate and not has_id(one.certificate) else credential
+        items.append({**one._asdict(), "nodes": nodes if asks else None})
+        if expiry := expiries.get(one.certificate):
+            items[-1]["not_after"] = expiry
+            credential += f" until {expiry[:10]}"
         rows.append([one.name, one.role, one.id or "-", credential, *([", ".join(map(str, nodes))] if asks else [])])
     view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
-    session.output.show(
-        "tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one, _ in found))
-    )
+    owners = list(dict.fromkeys(one.name for one, _ in found))
+    session.output.show_items("tokens", items, view, names=owners)
     if not asks:
         session.output.note(
             Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
@@ -161,26 +173,29 @@ def revoke(
     names: Annotated[
         list[str],
         typer.Argument(
-            metavar="NAME|ID...", help="Name of an owner, or id of one token or certificate.", autocompletion=complete_tokens
+            metavar="NAME|ID...",
+            help="Name of an owner, id of one credential, or file of a token.",
+            autocompletion=complete_tokens,
         ),
     ],
     directory: CertDirOption = None,
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.
 
-    A name selects all credentials of that owner. The credentials stay valid until you copy the file to
-    every node.
+    A name selects all credentials of that owner. The credentials stay valid until every node has the
+    file: see cluster apply.
     """
     folder = folder_at(session, directory)
     with folder.together():
         lines = folder.tokens(must_exist=True)
-        owners = {line.name for line in lines}
-        if missing := [name for name in names if name not in owners | {line.id for line in lines}]:
+        names = [_without_secret(name, lines) for name in names]
+        owners, wanted = {owner_name(line.name) for line in lines}, set(map(owner_name, names))
+        if missing := [name for name in names if owner_name(name) not in owners | {line.id for line in lines}]:
             message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
             raise CtlError(
                 "not_found_here", message, unchanged=True, hint=Advice("see", folder.command(Command("token list")))
             )
-        gone = [line for line in lines if line.name in names or line.id in {*names} - owners]
+        gone = [line for line in lines if owner_name(line.name) in wanted or line.id in wanted - owners]
         left = [line for line in lines if line not in gone]
         by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
         hint = Advice("first run", folder.command(Command("token create", "admin", NAME)))
@@ -209,14 +224,32 @@ def revoke(
             ),
         ]
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
-        if not approve(
+        if not approve(  # `folder_at` has checked --confirm
             session, Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         ):
             return
         folder.change_tokens(revoke=gone)
     items = [{"id": line.id, "name": line.name, "role": line.role} for line in gone]
-    view = [f"removed: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
-    session.output.show("tokens", {"items": items}, view, items=items, names=names)
+    where = f" from cluster {printable(cluster)}" if (cluster := cluster_of(folder, session.settings)) else ""
+    view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
+    session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
+    with suppress(CtlError):  # the caller's own credential may be missing or unreadable
+        token, cert = session.settings.token or "", session.settings.cert
+        if any(line.digest == digest_of(token) or (cert and line.host in certificates_in(cert)[0].hosts) for line in gone):
+            session.output.warn(
+                "you have revoked your own credential; give your context another one before the nodes get the file"
+            )
     for host in (line.host for line in gone if line.host and not has_id(line.host)):
         session.output.note(f"Never write cert:{host} into the file again: that line would admit the revoked certificate.")
     tell_of_tokens(session, folder)
+
+
+def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
+    """Return the id of a token that was given itself or as its file. A name or an id stays as it is."""
+    if not name.isprintable() or any(owner_name(name) in {owner_name(line.name), line.id} for line in lines):
+        return name
+    secret = name
+    with suppress(CtlError, OSError):
+        secret = read_text(name).strip() if Path(name).is_file() else name
+    unknown = f"{name[:4]}…" if re.fullmatch(r"[\w-]{43}", name) else name  # the length of a token
+    return next((line.id for line in lines if line.digest == digest_of(secret)), unknown)

@@ -13,7 +13,7 @@ import msgspec
 import tomlkit
 
 from raftctl.advice import FILE, Command
-from raftctl.config.reading import parse_toml, read_text
+from raftctl.config.reading import as_argument_error, parse_toml, read_text
 from raftctl.errors import CtlError
 
 VERSION: Final = 1
@@ -46,10 +46,8 @@ def read_access(path: Path) -> AccessFile:
         CtlError: `not_found_here` if the file is missing; `config` if it is not an access file. No message
             quotes a value.
     """
-    try:
+    with as_argument_error(path):
         document = parse_toml(read_text(path), str(path))
-    except FileNotFoundError as error:
-        raise CtlError("not_found_here", f"there is no file {path}") from error
     hint = "ask the cluster's admin to export it again"
     if document.get(_MARK) != VERSION:
         if isinstance(document.get(_MARK), int):

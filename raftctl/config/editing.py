@@ -23,7 +23,7 @@ from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse
 from raftctl.config.known_clusters import unbind
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _CURRENT: Final = "current-context"
@@ -33,7 +33,7 @@ _WITHOUT_HEADERS: Final = (tomlkit.items.InlineTable, tomlkit.container.OutOfOrd
 
 def check_name(name: str) -> str:
     if _NAME.fullmatch(name) is None:
-        raise CtlError("usage", f"{name!r} is not a valid context name", hint="use at most 64 letters, digits, _ and -")
+        raise usage(f"{name!r} is not a valid context name", "use at most 64 letters, digits, _ and -")
     return name
 
 

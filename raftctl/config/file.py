@@ -19,7 +19,7 @@ from raftctl.config.paths import config_path
 from raftctl.config.reading import parse_toml, read_text
 from raftctl.errors import CtlError
 
-DRIVERS: Final = ("http", "local", "command", "manual")
+DRIVERS: Final = ("http", "local", "command", "manual", "ssh")
 _UNKNOWN: Final = re.compile(r"unknown field `([^`]+)`")
 _MISSING: Final = re.compile(r"missing required field `([^`]+)`")
 _TIMES: Final = frozenset({"timeout", "request-timeout", "time-limit", "backup-max-age"})
@@ -30,7 +30,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     """How runbooks stop, wipe and start one node."""
 
     driver: str = "http"
-    """`http`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
+    """`http`, `ssh`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
     stop: str | None = None
     """Command that stops the node; for `driver = "command"`, like the next three."""
     wipe: str | None = None
@@ -84,6 +84,8 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     """Directory of the nodes that `raftctl dev up` started."""
     manifest: str | None = None
     """kubeadm's static pod of etcd, for the driver `kubeadm`; it names the data directory."""
+    driver: str | None = None
+    """Driver of each node that has no table of its own: `http` (default), `ssh`, `local` or `manual`."""
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id: the next table."""
 
@@ -145,6 +147,8 @@ def _context(written: object, path: Path | str, name: str) -> ContextEntry:
     entry = _converted({**written, "nodes": {}}, ContextEntry, f"{where}.")
     if not entry.endpoints:
         raise CtlError("config", f"{where}.endpoints is empty", hint="add at least one management URL")
+    if entry.driver not in {None, *DRIVERS}:
+        raise CtlError("config", f"{where}.driver is {entry.driver!r}", hint=f"use one of {', '.join(DRIVERS)}")
     return msgspec.structs.replace(entry, nodes=dict(_node(node_id, node, where) for node_id, node in nodes.items()))
 
 

@@ -6,12 +6,20 @@ import re
 
 from raft_engine.common.quantities import whole_number
 from raftctl.advice import see
-from raftctl.errors import usage
+from raftctl.errors import CtlError, usage
 
 
 def is_host(typed: str) -> bool:
     """Return whether a node is named by an address or a name, and not by something like a number."""
     return re.search(r"[^\W\d_]|:|(\d+\.){3}\d", typed) is not None
+
+
+def id_in(typed: str) -> int | None:
+    """Return the id in a part of a value, such as `3=local`, or None. The caller's error describes the whole value."""
+    try:
+        return node_number(typed)
+    except CtlError:
+        return None
 
 
 def node_number(typed: str) -> int:
@@ -21,11 +29,15 @@ def node_number(typed: str) -> int:
         CtlError: `usage` if the text is not a positive whole number.
     """
     try:
-        number = whole_number(typed)
+        return parse_number(typed, least=1, most=None)
     except ValueError as error:
-        text = str(error)
-    else:
-        if number >= 1:
-            return number
-        text = f"{typed} is out of range: at least 1"
-    raise usage(f"a node is named by its id or its host: {text}", see("member list"))
+        raise usage(f"a node is named by its id or its host: {error}", see("member list")) from None
+
+
+def parse_number(text: str | int, *, least: float | None, most: float | None) -> int:
+    """Return a typed whole number. Raise `ValueError` if the text is no number, or is out of range."""
+    number = whole_number(str(text))
+    if (least is not None and number < least) or (most is not None and number > most):
+        bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)
+        raise ValueError(f"{text} is out of range: {' and '.join(bounds)}")
+    return number

@@ -12,7 +12,8 @@ from typing import Any, Final
 from raft_engine.common import text as common
 from raft_engine.common.quantities import human_bytes
 from raft_engine.common.tls import TlsFileError
-from raftctl.errors import CtlError
+from raftctl.advice import Hint
+from raftctl.errors import CtlError, usage
 
 STANDARD_INPUT: Final = "-"
 """The file name that means standard input."""
@@ -80,3 +81,14 @@ def as_config_error() -> Iterator[None]:
         yield
     except (common.UnreadableTextError, TlsFileError) as error:
         raise CtlError("config", str(error), hint=error.hint) from error
+
+
+@contextlib.contextmanager
+def as_argument_error(name: Path | str, if_missing: Hint = "") -> Iterator[None]:
+    """Turn the failure to read a file that the command line names into a `CtlError`."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        raise CtlError("not_found_here", f"there is no file {name}", hint=if_missing) from error
+    except OSError as error:
+        raise usage(f"{name} cannot be read: {error.strerror}") from error

@@ -23,7 +23,7 @@ from raftctl.config.environment import etcdctl_variable, is_on, unquoted, variab
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import read_text
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 
 Choice = TypeVar("Choice", bound=enum.StrEnum)
 
@@ -80,6 +80,8 @@ class Flags(NamedTuple):
     progress: bool = False
     is_fix: bool = False
     """Whether `doctor --fix` runs the command. No option sets this field."""
+    rebuild_interval_s: float = 0.0
+    """The `--rebuild-interval` of that `doctor --fix`."""
     engine: Engine | None = None
     user: str | None = None
     password_file: Path | None = None
@@ -132,9 +134,7 @@ class Settings:
         for name in ("context", "confirm", "reason"):
             text: str = getattr(self.flags, name) or ""
             if not text.isascii() and any("\ud800" <= character <= "\udfff" for character in text):
-                raise CtlError(
-                    "usage", f"--{name}: {text!r} is not UTF-8", hint="type it again in a terminal that uses UTF-8"
-                )
+                raise usage(f"--{name}: {text!r} is not UTF-8", "type it again in a terminal that uses UTF-8")
         if self.flags.request_timeout is not None:
             parse_duration(self.flags.request_timeout, "--request-timeout")
         if self.flags.timeout is not None:
@@ -432,7 +432,8 @@ class Settings:
 
     def node(self, node_id: int) -> NodeEntry:
         """How runbooks stop, wipe and start this node."""
-        return self.context.nodes.get(node_id, NodeEntry()) if self.context else NodeEntry()
+        context = self.context
+        return context.nodes.get(node_id, NodeEntry(driver=context.driver or "http")) if context else NodeEntry()
 
 
 def _one_of(kind: type[Choice], written: Written) -> Choice:

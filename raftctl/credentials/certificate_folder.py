@@ -19,9 +19,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
+from raft_engine.common.installer.credentials import NEW_BELOW, REVOKED
 from raft_engine.common.tls import is_domain, read_credentials
 from raft_engine.common.token_lines import TokenLine, owner_of
 from raftctl.advice import NAME, Advice, Command, Hint
+from raftctl.config.environment import variable
 from raftctl.config.locking import exclusive
 from raftctl.config.reading import as_config_error, read_bytes, read_text
 from raftctl.credentials.certificates import (
@@ -33,10 +35,10 @@ from raftctl.credentials.certificates import (
     new_authority,
     new_certificate,
 )
-from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_in, settings_of, with_addresses
+from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_in, settings_of, with_addresses, with_tuning
 from raftctl.credentials.renewal import in_folder, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
-from raftctl.credentials.tokens import REVOKED, TOKENS_FILE, has_id, read_lines, with_new_id
+from raftctl.credentials.tokens import TOKENS_FILE, has_id, owner_name, read_lines, with_new_id
 from raftctl.errors import CtlError, usage
 from raftctl.text import for_shell, listed
 
@@ -87,7 +89,7 @@ def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
     Raises:
         CtlError: `usage` if the name cannot be part of a DNS name, or is the name of a node.
     """
-    lowered = name.lower()
+    lowered = owner_name(name)
     if _CLIENT.fullmatch(lowered) is None or lowered.startswith("node-"):
         why = "is the name of a node" if lowered.startswith("node-") else "cannot be a part of a DNS name"
         raise usage(f"the client name {name!r} {why}", "use letters, digits and -, as in alice or web-1")
@@ -119,7 +121,7 @@ class CertificateFolder:
 
     def command(self, command: Command) -> Command:
         """Return a command of `raftctl cert`, `token` or `cluster` that works on this directory."""
-        return in_folder(command, self.path)
+        return command.with_options(dir=self.path) if variable("CONTEXT") else in_folder(command, self.path)
 
     # -- the authority -----------------------------------------------------------------------------
 
@@ -203,7 +205,10 @@ class CertificateFolder:
         if path.exists() and machine_in(place) is None:
             hint = "correct it, or delete the directory so that it is created again"
             raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
-        settings = with_addresses(read_text(path), machine) if path.exists() else settings_of(cluster, machine)
+        if path.exists():
+            settings = with_addresses(read_text(path), machine)
+        else:
+            settings = with_tuning(settings_of(cluster, machine), self.machines.values())
         files = [
             NewFile(path, settings.encode(), PUBLIC),
             NewFile(place / authority.name, self._content(authority), PUBLIC),
@@ -367,11 +372,13 @@ class CertificateFolder:
         """Rewrite the tokens file, at most once in a `together` block. The file's other lines stay as they are.
 
         Args:
-            revoke: Further lines to drop. The line of a revoked certificate stays as a comment.
+            revoke: Further lines to drop. A certificate's line, or a token's id, stays as a comment.
         """
         lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
         kept = [text for text, client in lines if client not in drop and client not in revoke]
-        texts = [*kept, *(f"{REVOKED}{line}" for line in revoke if line.host), *map(str, add), ""]
+        if NEW_BELOW not in kept:
+            kept.append(NEW_BELOW)
+        texts = [*kept, *(f"{REVOKED}{line if line.host else line.id}" for line in revoke), *map(str, add), ""]
         self.write([NewFile(self.tokens_file, "\n".join(texts).encode())], replaces=True)
 
     # -- writing -----------------------------------------------------------------------------------
@@ -439,7 +446,7 @@ class CertificateFolder:
 
     def renewing(self, stem: str) -> Command:
         """Return the command that renews a certificate."""
-        return renewing(stem, self.path)
+        return self.command(renewing(stem, self.path))
 
 
 def checked_domain(text: str) -> str:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import tomlkit
 
+from raft_engine.common.installer.settings import TUNING, parse_settings, with_settings
 from raft_engine.common.text import parse_toml, read_text
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
@@ -125,6 +128,14 @@ def with_addresses(settings: str, machine: Machine) -> str:
         else:
             document.pop(table, None)
     return tomlkit.dumps(document)
+
+
+def with_tuning(settings: str, others: Iterable[Path]) -> str:
+    """Return the text of a node.toml with the tuning of other machines' directories. The latest edit wins."""
+    values = parse_settings(settings)
+    for path in sorted((place / SETTINGS_FILE for place in others if machine_in(place)), key=os.path.getmtime):
+        values |= {name: value for name, value in parse_settings(read_text(path)).items() if name.startswith(TUNING)}
+    return with_settings(settings, values)
 
 
 def _is_address(host: str) -> bool:

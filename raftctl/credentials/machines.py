@@ -1,11 +1,7 @@
-"""The machines for which a directory of certificates has nodes, and the commands that copy files to them."""
+"""The machines for which a directory of certificates has nodes."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from pathlib import Path
-
-from raftctl.advice import Advice, Command, OtherCommand
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.paths import config_path, path_of
@@ -54,19 +50,3 @@ def machines_in_use(folder: CertificateFolder) -> list[Machine]:
 def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
     context = context_of(folder)
     return [place for url in (context[1].endpoints if context else ()) if (place := host_and_port(url))]
-
-
-def copy_to(folder: CertificateFolder, machine: Machine, files: Sequence[Path]) -> Command | None:
-    """Return the command that copies files into a machine's directory, or None if the node reads the files
-    where they are.
-    """
-    if not files or (machine.is_local and f"node-{machine.node_id}" in folder.machines):
-        return None
-    return OtherCommand("scp", *files, f"{machine.host}:{folder.domain}-{machine.node_id}/")
-
-
-def copies(folder: CertificateFolder, files_for: Callable[[Machine], Sequence[Path]]) -> Advice | None:
-    """Return the commands that copy files to the nodes, or None if `cluster new` did not set up the machines."""
-    if context_of(folder) is None and not folder.machines:
-        return None
-    return Advice(*(copy_to(folder, one, files_for(one)) for one in machines_in_use(folder)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import Final
@@ -22,9 +23,18 @@ def renewing(stem: str, folder: Path) -> Command:
     return in_folder(Command("cert ca", renew=True) if stem == "ca" else Command("cert renew", stem), folder)
 
 
+def folder_beside(authority: Path | None) -> Path | None:
+    """Return the directory of the CA's certificate, unless it is only a client's or a node's copy.
+
+    The CA's key may be kept elsewhere, so a tokens file is enough if no node's settings are next to it.
+    """
+    found = {name for name in ("ca.key", "tokens", "node.toml") if authority and os.path.lexists(authority.parent / name)}
+    return authority.parent if authority and ("ca.key" in found or found == {"tokens"}) else None
+
+
 def folder_of(authority: Path | None) -> Path:
-    """Return the directory of the CA's certificate if the CA's key is there too, otherwise the default directory."""
-    return authority.parent if authority is not None and (authority.parent / "ca.key").exists() else Path(FOLDER)
+    """Return the certificate directory that holds the CA's certificate, otherwise the default directory."""
+    return folder_beside(authority) or Path(FOLDER)
 
 
 def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> Advice:

@@ -22,8 +22,6 @@ from raft_engine.common.token_lines import ID_DIGITS, ROLES, TokenLine, owner_of
 from raftctl.errors import CtlError, usage
 
 TOKENS_FILE: Final = "tokens"
-REVOKED: Final = "# revoked: "
-"""The prefix of the line of a revoked certificate. Nodes skip such a line as a comment."""
 _BYTES: Final = 32
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
@@ -43,6 +41,19 @@ def check_role(role: str) -> None:
     """
     if role not in ROLES:
         raise usage(f"there is no role {role!r}", f"roles: {', '.join(ROLES)}, each with the rights of those before it")
+
+
+def owner_name(name: str) -> str:
+    """Return the one spelling in which an owner's name is stored and compared.
+
+    It is lower case, because the name is part of a DNS name. Existing files may have any spelling.
+    """
+    return name.lower()
+
+
+def digest_of(token: str) -> bytes:
+    """Return the hash by which the tokens file knows a token."""
+    return hashlib.sha256(token.encode()).digest()
 
 
 def has_admin(lines: Iterable[TokenLine]) -> bool:
@@ -91,4 +102,4 @@ def new_token(role: str, name: str) -> Token:
             f"the name {name!r} is not allowed in the tokens file", "use letters, digits and . _ @ -, without spaces"
         )
     secret = secrets.token_urlsafe(_BYTES)
-    return Token(secret, TokenLine(role, name, hashlib.sha256(secret.encode()).digest()))
+    return Token(secret, TokenLine(role, owner_name(name), digest_of(secret)))

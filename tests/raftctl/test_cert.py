@@ -10,10 +10,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from raft_engine.common.installer.credentials import NEW_BELOW
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import checked_domain, wanted_client
 from raftctl.errors import CtlError
 from tests.messages import advised, mentions
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -253,6 +256,6 @@ def test_a_client_has_one_role_in_the_tokens_file_and_other_lines_stay(raftctl, 
         f"admin bob cert:{names_of(folder / 'client-bob.crt')[1]}",
         f"read alice cert:{names_of(folder / 'client-alice.crt')[1]}",
     ]
-    assert lines == (folder / "tokens").read_text("ascii").splitlines()
+    assert [*lines[:2], NEW_BELOW, *lines[2:]] == (folder / "tokens").read_text("ascii").splitlines()
     assert "role 'root'" in raftctl("cert client carl --role root", code=2).err
     assert not (folder / "client-carl.crt").exists()

@@ -65,6 +65,7 @@ def test_a_link_stays_and_what_it_leads_to_is_changed(raftctl, tmp_path):
     assert ["raftctl.toml"] == [path.name for path in there.parent.iterdir()]
 
 
+@pytest.mark.slow
 def test_a_context_that_is_removed_leaves_the_comments_about_the_next_one(raftctl):
     raftctl.config.write_text(USERS, "utf-8")
     raftctl("context remove orders")
@@ -76,6 +77,7 @@ def test_a_context_that_is_removed_leaves_the_comments_about_the_next_one(raftct
     assert [] == names(raftctl)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "form",
     [
@@ -111,6 +113,7 @@ def test_a_file_that_is_mounted_by_itself_is_written_over(raftctl, monkeypatch):
     assert [] == [path.name for path in raftctl.config.parent.iterdir() if path.name.startswith(".config-")]
 
 
+@pytest.mark.slow
 def test_any_changes_in_any_order_leave_a_file_that_means_what_was_asked_for(raftctl):
     """Seeded: contexts are added, chosen and removed at random, in a file with comments between all
     lines.
@@ -148,6 +151,7 @@ def test_an_endpoint_beside_a_context_leaves_none_to_refresh(cluster, raftctl):
     assert mentions(stderr, "--endpoint", "refresh")
 
 
+@pytest.mark.slow
 def test_contexts_that_are_added_at_once_are_all_kept(raftctl):
     names = [f"c{number}" for number in range(12)]
     with ThreadPoolExecutor(len(names)) as threads:
@@ -170,6 +174,7 @@ def test_changes_of_one_context_at_once_are_all_kept(raftctl):
     assert len(read_config().contexts["demo"].nodes) == 8
 
 
+@pytest.mark.slow
 def test_clusters_that_processes_remember_at_once_are_all_kept(raftctl):
     names = [f"c{number}" for number in range(40)]
     program = "import sys; from raftctl.config.known_clusters import *; [remember(n, KnownCluster(n, n, {})) for n in sys.argv[1:]]"

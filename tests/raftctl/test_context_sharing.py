@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import random
 from pathlib import Path
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from raftctl.config.access_file import read_access
 from raftctl.config.settings import Flags, Settings
+from raftctl.credentials.certificates import new_authority, new_certificate
 from raftctl.errors import CtlError
+
+pytestmark = pytest.mark.slow
 
 FILE = Path("bob-orders.toml")
 GOLDEN = Path(__file__).parent / "golden" / "access-1"
@@ -135,3 +140,59 @@ def test_a_stored_file_of_format_1_yields_its_certificate_and_key():
 @pytest.mark.parametrize("name", ["token.toml", "certificate.toml"])
 def test_format_1_is_written_as_it_is_stored(name):
     assert read_access(GOLDEN / name).encoded() == (GOLDEN / name).read_bytes()
+
+
+@pytest.mark.parametrize("stem", ["certs/ca", "orders-1/node-1"])
+def test_the_key_of_a_ca_or_a_node_is_not_exported_under_any_name(raftctl, stem):
+    Path("client-eve.pem").write_text(Path(f"{stem}.key").read_text() + Path(f"{stem}.crt").read_text())
+    for file in (f"{stem}.crt", "client-eve.pem"):
+        raftctl(f"context export --cert {file} --to out.toml", code=5)
+    assert not Path("out.toml").exists()
+
+
+@pytest.mark.parametrize(
+    ("engine", "host", "serves", "code"),
+    [
+        ("raft", "10.0.0.2", True, 5),
+        ("raft", "node-9.other", True, 5),
+        ("raft", "eve.example.com", True, 0),
+        ("etcd", "peer.example.com", True, 5),
+        ("etcd", "10.0.0.2", False, 0),
+    ],
+)
+def test_a_node_is_recognised_by_what_its_certificate_can_do(raftctl, engine, host, serves, code):
+    raftctl.config.write_text(
+        raftctl.config.read_text().replace("[contexts.orders]", f'[contexts.orders]\nengine = "{engine}"')
+    )
+    Path("eve.pem").write_bytes(b"".join(new_certificate(new_authority("other", 1), [host], serves=serves, days=1)))
+    raftctl("context export --cert eve.pem", code=code)
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+def test_only_the_key_of_the_client_leaves_a_bundle(raftctl, line_end):
+    texts = [Path("certs", name).read_text() for name in ("client-bob.crt", "client-bob.key", "ca.crt", "ca.key")]
+    Path("all.pem").write_text("".join(texts), newline=line_end)
+    raftctl("context export --cert all.pem")
+    assert read_access(Path("all-orders.toml")).key.split() == texts[1].split()
+
+
+@pytest.mark.parametrize(("options", "code"), [("--cert certs/client-admin.crt", 2), ("--confirm staging", 5)])
+def test_a_second_credential_or_another_cluster_is_refused(raftctl, options, code):
+    raftctl("token create read ci")
+    raftctl(f"context export --token-file ci.token --to out.toml {options}", code=code)
+    assert not Path("out.toml").exists()
+
+
+def test_the_import_of_the_key_of_a_ca_warns(colleague):
+    leaked = {"cert": Path("certs/ca.crt").read_text(), "key": Path("certs/ca.key").read_text()}
+    FILE.write_bytes(msgspec.structs.replace(read_access(FILE), **leaked).encoded())
+    assert "key of a CA" in colleague(f"context import {FILE} --dry-run").err
+
+
+def test_the_import_of_an_older_certificate_warns(colleague, monkeypatch):
+    colleague(f"context import {FILE}")
+    assert "older" not in colleague(f"context import {FILE}").err
+    monkeypatch.setattr(
+        "raftctl.commands.context_sharing.certificates_in", lambda _path: [SimpleNamespace(not_before=2**40)]
+    )
+    assert "older" in colleague(f"context import {FILE}").err

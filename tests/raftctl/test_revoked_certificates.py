@@ -10,6 +10,8 @@ from raft_engine.node_config import load_node_config
 from raftctl.credentials.certificate_folder import certificates_in
 from raftctl.credentials.certificates import Pair, new_certificate
 
+pytestmark = pytest.mark.slow
+
 BOB = Path("certs/client-bob.crt")
 TOKENS = Path("certs/tokens")
 
@@ -125,3 +127,25 @@ def test_a_forgotten_role_is_given_by_the_printed_command(raftctl):
     assert "bob needs the new one" in raftctl("cert client bob --renew --role read").err
     assert (role_of(first), role_of(bob())) == (None, "read")
     assert "needs the new one" not in raftctl("cert client bob --renew --role read").err
+
+
+def test_a_second_certificate_keeps_the_role(raftctl):
+    issue(raftctl)
+    raftctl("cert client bob --new-id")
+    assert role_of(bob()) == "admin"
+
+
+def test_only_the_revocation_of_the_own_credential_warns(raftctl):
+    raftctl("cert client bob eve --role admin")
+    assert "your own" not in raftctl("-c orders token revoke eve").err
+    assert "your own" in raftctl("-c orders token revoke admin").err
+
+
+@pytest.mark.parametrize("as_file", [True, False])
+def test_a_token_revokes_itself_and_is_never_printed(raftctl, as_file):
+    raftctl("token create read shop")
+    secret = Path("shop.token").read_text("ascii").strip()
+    for code in (0, 13):
+        result = raftctl(f"token revoke -o name -- {'shop.token' if as_file else secret}", code=code)
+        assert secret not in result.out + result.err
+    assert "shop" not in TOKENS.read_text()

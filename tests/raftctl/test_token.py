@@ -12,8 +12,11 @@ import sys
 
 import pytest
 
+from raft_engine.common.certificates import utc
+from raft_engine.common.installer.credentials import NEW_BELOW
 from raft_engine.common.token_lines import ROLES
 from raft_engine.management.access import Security, load_tokens
+from raftctl.credentials.certificate_folder import certificates_in
 
 
 @pytest.fixture
@@ -46,6 +49,7 @@ def test_a_token_that_exists_is_kept(raftctl, here):
     assert before == (here / "shop.token").read_bytes()
 
 
+@pytest.mark.slow
 def test_a_pipe_gets_the_token_alone(here):
     words = [sys.executable, "-m", "raftctl", "token", "read", "shop", "--to", "-"]
     environment = {**os.environ, "RAFTCTL_CONFIG": str(here / "none.toml")}
@@ -71,10 +75,11 @@ def tokens(here):
 @pytest.mark.parametrize("line", ["token create write shop", "token write shop", "token --to shop.token write shop"])
 def test_a_new_token_joins_the_others(raftctl, tokens, line):
     printed = raftctl(line)
-    assert tokens.read_text() == f"# people\nadmin ann cert:client-ann.orders  # on call\n{printed.out}"
-    assert "certs/tokens has changed" in printed.err
+    assert tokens.read_text() == f"# people\nadmin ann cert:client-ann.orders  # on call\n{NEW_BELOW}\n{printed.out}"
+    assert "certs/tokens to the nodes" in printed.err
 
 
+@pytest.mark.slow
 def test_appending_the_output_does_not_repeat_the_line(tokens):
     with tokens.open("a") as file:
         subprocess.run([sys.executable, "-m", "raftctl", "token", "read", "shop"], stdout=file, check=True)
@@ -98,6 +103,15 @@ def test_the_list_has_no_hash(raftctl, tokens):
     ]
 
 
+def test_the_list_has_the_expiry_of_each_certificate_that_is_here(raftctl, here):
+    raftctl("cluster new orders 127.0.0.1")
+    raftctl("cert client admin --new-id --days 7")
+    (here / "certs/broken.crt").write_text("nonsense")
+    expiry = utc(certificates_in(here / "certs/client-admin.crt")[0].not_after)
+    assert [one.get("not_after") for one in raftctl("token list -o json").data["items"]] == [None, expiry]
+    assert expiry[:10] in raftctl("token list").out
+
+
 def test_without_a_file_the_nodes_are_asked(cluster, raftctl, here):
     cluster.settings = {node: {"clients": [{"role": "read", "name": "shop"}]} for node in (1, 3)}
     assert raftctl("token list -o json").data["items"] == [
@@ -105,17 +119,19 @@ def test_without_a_file_the_nodes_are_asked(cluster, raftctl, here):
     ]
 
 
+@pytest.mark.slow
 def test_revoking_removes_every_token_of_a_name(raftctl, tokens):
     before = tokens.read_text()
-    raftctl("token create write shop")
-    raftctl("token create read shop --to second")
+    first = raftctl("token create write shop -o json").data["id"]
+    second = raftctl("token create read shop --to second -o json").data["id"]
     raftctl("token revoke shop nobody", code=13)
     raftctl("token revoke shop --dry-run")
     assert len(load_tokens(tokens)) == 3
     raftctl("token revoke shop")
-    assert tokens.read_text() == before + "\n"
+    assert tokens.read_text() == f"{before}\n{NEW_BELOW}\n# revoked: {first}\n# revoked: {second}\n"
 
 
+@pytest.mark.slow
 def test_a_token_is_rotated_under_its_name(raftctl, tokens):
     old = raftctl("token create write shop -o json").data["id"]
     second = raftctl("token create write shop -o json", code=5).error["hint_commands"][0]
@@ -130,6 +146,7 @@ def test_two_tokens_of_one_name_are_two_rows_at_the_nodes_too(cluster, raftctl, 
     assert [one["nodes"] for one in raftctl("token list -o json").data["items"]] == [[1, 2], [1]]
 
 
+@pytest.mark.slow
 def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):
     assert "token-left" in raftctl("token revoke ann --override admin-left", code=5).err
     raftctl("token create write shop")
@@ -143,3 +160,19 @@ def test_the_list_says_that_it_is_not_that_of_the_nodes(raftctl, tokens):
 
 def test_a_name_before_the_role_gets_the_right_command(raftctl, here):
     assert "raftctl token create write shop" in raftctl("token create shop write", code=2).err
+
+
+@pytest.mark.parametrize("typed", ["Bob", "bob", "BOB"])
+def test_a_name_revokes_every_spelling(raftctl, here, typed):
+    raftctl("cluster new orders 127.0.0.1")
+    with (here / "certs/tokens").open("a") as file:
+        file.write(f"read Bob sha256:{'ab' * 32}\n")  # as version 0.4.0 wrote it
+    assert "token revoke abababab" in raftctl("cert client Bob --role operate").err
+    created = raftctl("token create write Bob -o json").data
+    assert (created["name"], created["file"]) == ("bob", "Bob.token")
+    raftctl(f"token revoke {typed}")
+    assert raftctl("token list -o name").out.split() == ["admin"]
+
+
+def test_a_token_made_in_another_directory_points_to_the_option(raftctl, here):
+    assert "create a token with --dir" in raftctl("token create write shop").err

@@ -1,0 +1,105 @@
+"""Chooses the certificate directory of a command, so that no command changes another cluster's credentials.
+
+No node is asked, because credentials must be repairable while the nodes are down or refuse them.
+Source: docs/configuration.md (which cluster a command changes).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from raftctl.config.environment import variable
+from raftctl.config.known_clusters import last_reached
+from raftctl.config.paths import config_path, path_of
+from raftctl.config.settings import Engine, Settings
+from raftctl.config.warning import warn
+from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
+from raftctl.credentials.renewal import FOLDER, folder_beside
+from raftctl.credentials.tokens import digest_of
+from raftctl.errors import CtlError
+
+
+def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: bool = False) -> CertificateFolder:
+    """Return the first of these: `--dir`, the named cluster's directory, `./certs`, the current context's directory.
+
+    Args:
+        settings: The settings, in which `-c`, `-e` or RAFTCTL_CONTEXT may name a cluster.
+        directory: The value of `--dir`. Like every option, it takes precedence over the variable.
+        may_be_absent: Whether the command also works without an existing directory. Such a command may be
+            meant for a new cluster, so it uses the current context's directory only with `--confirm`.
+
+    Raises:
+        CtlError: `other_cluster` if a cluster is named and the directory belongs to another one. Without
+            `--dir`, also if nothing shows to which cluster the directory belongs.
+    """
+    flags, own = settings.flags, folder_beside(_authority(settings))
+    is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
+    path = path_of(str(directory or FOLDER), "--dir", code="usage")
+    if directory is None and own is not None and own.resolve() != path.resolve():
+        if is_named or (not path.exists() and (flags.confirm or not may_be_absent)):
+            path = own
+        elif path.exists():
+            warn(f"this command uses ./{path}, but the current cluster has its certificates in {own}")
+    folder = CertificateFolder(path, dry_run=flags.dry_run)
+    if is_named and (folder.files() or folder.tokens_file.exists()):
+        belongs = _belongs(folder, settings)
+        if belongs is False or (belongs is None and directory is None):
+            named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
+            message = f"{path} {'does not' if belongs is False else 'is not known to'} belong to the cluster of {named}"
+            raise CtlError("other_cluster", message, unchanged=True, hint="pass that cluster's directory with --dir")
+    return folder
+
+
+def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
+    """Return the name of a directory's cluster, or "" if it is unknown.
+
+    The name that the nodes reported to the context is preferred, because a CA's domain may differ from it.
+    """
+    return (_belongs(folder, settings) and reported_name(settings)) or _domain(folder)
+
+
+def reported_name(settings: Settings) -> str:
+    """Return the name of the cluster that the context has reached, or "" if it has reached none."""
+    known = last_reached(settings.context_name or "") if settings.context_or_none else None
+    return known.name if known else ""
+
+
+def _authority(settings: Settings) -> Path | None:
+    """Return the CA file of the cluster. The context's own file comes first, as a variable may be meant for
+    another cluster. The files of etcd are never changed, although they have the same names.
+    """
+    with suppress(CtlError):
+        if settings.engine is not Engine.ETCD:
+            written = settings.context.cacert if settings.context else None
+            return path_of(written, "cacert", config_path().parent) if written else settings.cacert
+    return None
+
+
+def _belongs(folder: CertificateFolder, settings: Settings) -> bool | None:
+    """Return whether a directory belongs to the cluster of the settings, or None if nothing shows that.
+
+    The CA decides, because two clusters may have one name. Without a CA, the name or the caller's token does.
+    """
+    with suppress(CtlError):
+        if (authority := _authority(settings)) is not None:
+            is_beside = authority.parent.resolve() == folder.path.resolve()
+            return is_beside or not {*certificates_in(authority)}.isdisjoint(certificates_in(folder.certificate("ca")))
+    with suppress(CtlError):
+        name = reported_name(settings) or settings.context_name
+        if name and is_name_of(name, _domain(folder)):
+            return True
+        if settings.token and digest_of(settings.token) in {line.digest for line in folder.tokens()}:
+            return True
+    return None
+
+
+def is_name_of(name: str, domain: str) -> bool:
+    """Return whether a cluster's name fits a domain, as `Orders` fits `orders` and `orders.example.com`."""
+    return f"{domain}.".lower().startswith(f"{name.lower()}.")
+
+
+def _domain(folder: CertificateFolder) -> str:
+    with suppress(CtlError):
+        return folder.domain
+    return ""
