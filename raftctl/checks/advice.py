@@ -17,6 +17,7 @@ from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.member_rules import config_settled
+from raftctl.checks.recovery_advice import has_lost_vote
 from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules, voters_have_quorum
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
@@ -65,10 +66,11 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
     if Needs.DEFRAGMENT in row.needs:
         found += defragment_rules(observed)
     if Needs.REJOIN in row.needs and command.arguments and isinstance(node := command.arguments[0], int):
+        status = observed.status(node)
         later = observed.without(node) if is_prepared and not observed.leads(node) else observed
         if observed.is_etcd:
             found += rebuild_rules(later, node, {}, None)
-        elif command.options.get("blank"):
+        elif status is None or status.directory_gone or has_lost_vote(observed, node) or command.options.get("blank"):
             found += blank_rules(later, node, None, starts=False)
         else:
             found += rejoin_rules(later, node, None)

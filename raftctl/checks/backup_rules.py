@@ -67,7 +67,7 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
 
 def _writes_snapshot(status: NodeStatus) -> bool:
     """Return whether a backup needs disk space on the node. From 0.3.0 on, the key-value store streams its backups."""
-    return status.kv is None or status.version.startswith(("0.1.", "0.2."))
+    return status.kv is None or status.is_before(3)
 
 
 def age_s(record: BackupRecord, now: dt.datetime) -> float:

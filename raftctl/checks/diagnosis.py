@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -25,16 +25,16 @@ class Severity(enum.StrEnum):
     BAD = "bad"
 
 
-class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
+class Diagnosis(msgspec.Struct, frozen=True):
     """One problem. `node` is None for a problem of the whole cluster or of this machine. `fix` says
     what to do.
     """
 
-    rule: str = ""
     severity: Severity
-    node: int | None = None
     evidence: str
     fix: Hint = ""
+    node: int | None = None
+    rule: str = ""
     about: str = ""
     """The id of the run, or the code of the alarm, that the finding reports."""
 
@@ -52,6 +52,11 @@ class Clock(msgspec.Struct, frozen=True):
     ahead_min_s: float
     ahead_max_s: float
 
+    @property
+    def skew_s(self) -> float:
+        """The value of the range that is closest to zero."""
+        return self.ahead_min_s if self.ahead_min_s > 0 else min(self.ahead_max_s, 0.0)
+
 
 class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the rules examine.
@@ -60,7 +65,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
         before: The first of two polls that are a moment apart.
         now: The second poll. Without time for a second poll it is the same as `before`.
         has_two_polls: Whether the polls differ. If not, the rules that compare two polls are skipped.
-        token_mode: The permissions of the token file, or None if there is no such file.
+        exposed_token: The token file, if other users can read it.
         ending_certificates: The certificates of raftctl that are due for renewal: name, file and expiry.
         authorities: The CAs that raftctl trusts, if the context names them.
         certificate_folder: The directory in which `raftctl cert` renews the cluster's certificates.
@@ -77,8 +82,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     are_endpoints_typed: bool = False
     """Whether the endpoints come from an option or a variable, even if a context is named too."""
     clocks: Mapping[int, Clock] = {}
-    token_path: str = ""
-    token_mode: int | None = None
+    exposed_token: Path | None = None
     ending_certificates: Sequence[tuple[str, Path, float]] = ()
     authorities: Sequence[Certificate] = ()
     certificate_folder: Path = Path(FOLDER)
@@ -113,6 +117,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     revoked_names: frozenset[str] = frozenset()
     """The owners that lost a credential, according to the audit logs."""
     retired: Mapping[int, RetiredList] = {}
+    broken_links: Collection[tuple[int, int]] = ()
+    """The pairs of voters that are up, of which the first cannot reach the second."""
 
 
 Rule = Callable[[DoctorInput], Iterator[Diagnosis]]

@@ -66,9 +66,7 @@ def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
     If the members are started by hand, they form either the old or the new cluster, whichever has a majority.
     """
     evidence = f"run {run} has restored only some members, so do not start any member by hand"
-    return Diagnosis(
-        rule="unfinished-runs", severity=Severity.BAD, evidence=evidence, fix=facts.unfinished_runs[run], about=run
-    )
+    return Diagnosis(Severity.BAD, evidence, facts.unfinished_runs[run], rule="unfinished-runs", about=run)
 
 
 def _is_given_up(facts: DoctorInput) -> bool:
@@ -93,6 +91,7 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
         return ExitCode.AUTH if refused else ExitCode.UNREACHABLE
     quorum = facts.now.quorum
     is_known = not quorum.unknown
-    if quorum.is_lost or (is_known and (not quorum.takes_writes or facts.now.leader is None)):
+    is_stopped = quorum.is_lost or facts.now.has_stalled_leader
+    if is_stopped or (is_known and (not quorum.takes_writes or facts.now.leader is None)):
         return ExitCode.NO_QUORUM
     return ExitCode.DEGRADED if report.worst in {Severity.WARN, Severity.BAD} else ExitCode.DONE

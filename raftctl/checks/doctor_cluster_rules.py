@@ -7,8 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
-from raftctl.advice import FILE, HOST, Advice, Command, OtherCommand, see
+from raftctl.advice import DIR, FILE, HOST, Advice, Command, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.recovery_advice import (
@@ -44,27 +45,23 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         wrong = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
         living = facts.living_cluster
         evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
-        yield Diagnosis(
-            severity=Severity.BAD,
-            evidence=evidence,
-            fix=Advice(*wrong, Advice(to_begin(facts)).under("then" if wrong else "")),
-        )
+        yield Diagnosis(Severity.BAD, evidence, Advice(*wrong, Advice(to_begin(facts)).under("then" if wrong else "")))
     elif doubt := observed.doubt_of_lost_leader:
-        yield Diagnosis(severity=Severity.WARN, evidence=doubt, fix=FOR_SILENT_LEADER)
+        yield Diagnosis(Severity.WARN, doubt, FOR_SILENT_LEADER)
     elif sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=Command("elect", node=sure[0]))
+        yield Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure[0]))
     elif able:
         whose = by_count(len(able), "its", "their")
         evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
         status = observed.status(moved[0])
         back = "restore the old value of [listen] raft on these nodes, and restart their processes"
         fix = Advice(back, to_move(observed, status).under("if they moved permanently") if status else "")
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.BAD, evidence, fix)
     else:
         evidence = f"{leaderless}, and no node could win an election"
         fix = to_restore_quorum(observed) or Advice("no voter is allowed to start an election now", see("status"))
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.BAD, evidence, fix)
 
 
 def _winners(observed: Observation, without: Sequence[int]) -> list[int]:
@@ -81,26 +78,26 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
                 "if it persists, check the node's network links",
                 Command("watch", node=status.node_id),
             )
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
     if doubt := observed.doubt_of_lost_quorum:
-        yield Diagnosis(severity=Severity.BAD, evidence=f"{_up(observed)}; {doubt}", fix=to_restore_quorum(observed))
+        yield Diagnosis(Severity.BAD, f"{_up(observed)}; {doubt}", to_restore_quorum(observed))
     elif quorum.is_lost:
         evidence = f"{_up(observed)}, {quorum.needed} {by_count(quorum.needed, 'is', 'are')} needed: writes are impossible"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=to_restore_quorum(observed))
+        yield Diagnosis(Severity.BAD, evidence, to_restore_quorum(observed))
     leader = observed.leader
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
     if leader is not None and silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
         evidence = f"is the leader, but its last contact with a quorum was {human_ms(silent_ms)} ago"
         yield Diagnosis(
-            severity=Severity.BAD,
+            Severity.BAD,
+            evidence,
+            "check the network links from this node to the raft addresses of the other nodes",
             node=leader.node_id,
-            evidence=evidence,
-            fix="check the network links from this node to the raft addresses of the other nodes",
         )
 
 
@@ -111,12 +108,12 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
         return
     if observed.absences:
         evidence = f"{_up(observed)}, so the next failure stops writes"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_bring_back(observed))
+        yield Diagnosis(Severity.WARN, evidence, _bring_back(observed))
     elif quorum.voters < 3:
         evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
         learners = observed.membership.learners
         fix = Command("member promote", learners[0]) if learners else _GROW
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _up(observed: Observation) -> str:
@@ -142,10 +139,9 @@ def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
     if count > 2 and count % 2 == 0 and len(facts.now.membership.configs) == 1:
         evidence = f"{count} voters tolerate no more failures than {count - 1}, and every write waits for one more node"
         learners = facts.now.membership.learners
-        leader = facts.now.leader.node_id if facts.now.leader is not None else 0
-        last = next(node for node in reversed(facts.now.membership.voters) if node != leader)
+        last = next(node for node in reversed(facts.now.membership.voters) if not facts.now.leads(node))
         fix = Command("member promote", learners[0]) if learners else Command("member demote", last)
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -160,9 +156,7 @@ def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
     ):
         fix = Advice("the leader finishes the change when a quorum of both voter sets is up", see("status"))
         yield Diagnosis(
-            severity=Severity.WARN,
-            evidence=f"a membership change has not finished: {config_settled(facts.now, None).measured}",
-            fix=fix,
+            Severity.WARN, f"a membership change has not finished: {config_settled(facts.now, None).measured}", fix
         )
 
 
@@ -180,7 +174,7 @@ def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
             f"this cluster started empty in place of cluster {facts.lost_cluster[:8]}, and has none of that cluster's data"
         )
         fix = Advice(RESTORE_ALL, "if an empty cluster is intended", Command("context use", facts.context))
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _one_node_per_id(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -191,7 +185,7 @@ def _misplaced(facts: DoctorInput, *codes: str) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is not None and node.error.code in codes:
             evidence = f"{node.management} {node.error.detail}"
-            yield Diagnosis(severity=Severity.BAD, node=node.node_id, evidence=evidence, fix=node.error.hint)
+            yield Diagnosis(Severity.BAD, evidence, node.error.hint, node=node.node_id)
 
 
 def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -200,14 +194,14 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
         if known and status.is_started and not status.stopped:
             evidence = "is running, but is not a member of the cluster"
             fix = Advice("stop its process", "to add it, start it with an empty data directory, then", to_add(status))
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
 def _term_churn(facts: DoctorInput) -> Iterator[Diagnosis]:
     before, now = facts.before.term, facts.now.term
     if facts.has_two_polls and now > before:
         evidence = f"the term increased from {before} to {now} during this check: elections are in progress"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=Command("watch", kind=["leader", "term"]))
+        yield Diagnosis(Severity.WARN, evidence, Command("watch", kind=["leader", "term"]))
 
 
 def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -229,18 +223,14 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.context is None or facts.are_endpoints_typed:
         if retired:
             evidence = f"{listed(retired)} {_no_longer_members(retired)}"
-            yield Diagnosis(
-                severity=Severity.INFO,
-                evidence=evidence,
-                fix=Advice("pass the addresses of the current members", see("nodes")),
-            )
+            yield Diagnosis(Severity.INFO, evidence, Advice("pass the addresses of the current members", see("nodes")))
     elif missing or retired:
         parts = [f"lacks the address of {node_list(sorted(missing))}"] if missing else []
         if missing and named.isdisjoint(members):  # a load balancer may choose which members are reached
             parts = ["has no direct address of any member"]
         parts += [f"still lists {listed(retired)}, which {_no_longer_members(retired)}"] if retired else []
         evidence = f"context {facts.context} {' and '.join(parts)}"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=Command("context refresh", c=facts.context))
+        yield Diagnosis(Severity.INFO, evidence, Command("context refresh", c=facts.context))
 
 
 def _no_longer_members(urls: Sequence[str]) -> str:
@@ -258,38 +248,28 @@ def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
             severity = Severity.WARN
             refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
             fix = Advice("use https", refresh, "add --cert and --key if you have a certificate")
-        yield Diagnosis(severity=severity, evidence=evidence, fix=fix)
+        yield Diagnosis(severity, evidence, fix)
 
 
 def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
-    if facts.token_mode is not None and facts.token_mode & 0o077:
-        evidence = f"{facts.token_path} is readable by other users of this machine (mode {facts.token_mode & 0o777:03o})"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=OtherCommand("chmod", 600, facts.token_path))
+    if facts.exposed_token is not None:
+        evidence = f"{facts.exposed_token} is readable by other users of this machine"
+        yield Diagnosis(Severity.WARN, evidence, OtherCommand("chmod", 600, facts.exposed_token))
 
 
 def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Compare each node's clock with this machine's. If all differ by the same amount, this machine's clock is wrong."""
-    off = {
-        node: skew
-        for node, clock in facts.clocks.items()
-        if abs(skew := _skew(clock.ahead_min_s, clock.ahead_max_s)) > CLOCK_SKEW_S_MAX
-    }
+    skews = {node: clock.skew_s for node, clock in facts.clocks.items()}
+    off = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_SKEW_S_MAX}
     if off and len(off) == len(facts.clocks) > 1 and max(off.values()) - min(off.values()) <= CLOCK_SKEW_S_MAX:
         way = "behind" if min(off.values()) > 0 else "ahead of"
         evidence = f"the clock of this machine is at least {min(map(abs, off.values())):.0f} s {way} all nodes"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix="synchronise the clock of this machine (NTP)")
+        yield Diagnosis(Severity.WARN, evidence, "synchronise the clock of this machine (NTP)")
         return
     for node, skew in off.items():
         way = "ahead of" if skew > 0 else "behind"
         evidence = f"its clock is at least {abs(skew):.0f} s {way} this machine"
-        yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix="synchronise its clock (NTP)")
-
-
-def _skew(least: float, most: float) -> float:
-    """Return the smallest possible deviation; 0 if the clock may be right."""
-    if least > 0:
-        return least
-    return most if most < 0 else 0.0
+        yield Diagnosis(Severity.WARN, evidence, "synchronise its clock (NTP)", node=node)
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -297,26 +277,26 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     if len(found) > 1:
         restart = Command("rolling-restart", driver="command")
         fix = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
-        yield Diagnosis(severity=Severity.INFO, evidence=f"the nodes run different versions: {listed(found)}", fix=fix)
+        if are_services(facts):
+            fix = Advice("to finish the upgrade", Command("cluster apply", package=DIR))
+        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(found)}", fix)
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
         fix = Advice(
             "no action is needed during an upgrade, because consecutive versions are compatible",
             f"otherwise use version {found[0]} of raftctl",
         )
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
     for run, fix in facts.unfinished_runs.items():
-        yield Diagnosis(
-            severity=Severity.WARN, evidence=f"run {run}, started on this machine, is unfinished", fix=fix, about=run
-        )
+        yield Diagnosis(Severity.WARN, f"run {run}, started on this machine, is unfinished", fix, about=run)
 
 
 def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.backup_problem:
-        yield Diagnosis(severity=Severity.WARN, evidence=facts.backup_problem, fix=Command("backup save", FILE))
+        yield Diagnosis(Severity.WARN, facts.backup_problem, Command("backup save", FILE))
 
 
 RULES: Final[Mapping[str, Rule]] = {

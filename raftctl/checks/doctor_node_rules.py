@@ -12,7 +12,7 @@ from typing import Final
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
 from raft_engine.common.limits import LAG_MAX
-from raftctl.advice import DIR, URL, Advice, Command, EngineCommand, Hint, Placeholder
+from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
@@ -31,10 +31,11 @@ from raftctl.checks.recovery_advice import (
 )
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.observation import Absence, NodeReport
+from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.errors import IS_IT_THERE
-from raftctl.text import human_bytes, human_ms
+from raftctl.text import human_bytes, human_ms, node_list
 
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 """The limit is twenty times the engine's default. A restart applies all entries since the snapshot again."""
@@ -62,17 +63,12 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
         who = "" if node.node_id is not None else f"{node.management}: "
         if node.is_unknown:
             fix: Hint = "use a longer --timeout"
-            yield Diagnosis(severity=Severity.WARN, node=node.node_id, evidence=f"{who}{node.error.detail}", fix=fix)
+            yield Diagnosis(Severity.WARN, f"{who}{node.error.detail}", fix, node=node.node_id)
             continue
         fix = _FOR_ERROR.get(node.error.code, "")
         if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
             fix = node.error.hint  # the error has a specific hint, for example if the node answers, but not over TLS
-        yield Diagnosis(
-            severity=Severity.BAD,
-            node=node.node_id,
-            evidence=f"{who}{node.error.detail}",
-            fix=fix or _to_reach(facts, node),
-        )
+        yield Diagnosis(Severity.BAD, f"{who}{node.error.detail}", fix or _to_reach(facts, node), node=node.node_id)
 
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
@@ -91,10 +87,12 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
             search,
         )
     start = Advice(
-        "start its process, or restart it if it hangs", f"if it is running, check the firewall for {node.management}"
+        "start its process, or restart it if it hangs",
+        site_among(facts.now.statuses, node.node_id).service("restart"),
+        f"if it is running, check the firewall for {node.management}",
     )
     if facts.is_local:
-        return Advice("to start it", Command("dev up"), "if its process hangs, end that process first", search)
+        return Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first", search)
     if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
         return Advice(start, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL), search)
     return Advice(start, search)
@@ -104,13 +102,17 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.fatal is not None:
             evidence = f"its engine failed: {status.fatal}"
-            fix = Advice("fix the cause, then restart its process", "to check its files", EngineCommand("inspect", DIR))
+            site = site_of(status)
+            check = site.fit(EngineCommand("inspect", config="node.toml"))
+            remedy = "fix the cause, then restart its process unless it returns by itself"
+            fix = Advice(remedy, site.service("restart"), "to check its files", check)
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
-            yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
         elif status.stopped and not status.cannot_start:  # the rule `alarms` has the fix that works
-            fix = Advice(Command("member start", status.node_id).automatic())
-            yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence="its engine is stopped", fix=fix)
+            start = Command("member start", status.node_id)
+            fix = Advice(start.automatic() if status.runtime_config.enable_elect else start)  # a start ends a drain
+            yield Diagnosis(Severity.BAD, "its engine is stopped", fix, node=status.node_id)
 
 
 def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -127,10 +129,10 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
             if (known := facts.now.moved_from(status.node_id)) is not None:
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
-            yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
         elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
             fix = to_join(facts.now, status) if facts.now.membership.configs else to_begin(facts)
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
+            yield Diagnosis(Severity.WARN, f"is {status.bootstrap_state}", fix, node=status.node_id)
 
 
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -164,16 +166,26 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
                 leader.node_id, old.raft
             ):
                 evidence += f"; the node accepts the leader only after reaching it at its old address, {old.raft}"
-                fix = to_tell(node, leader) if observed.moved_from(leader.node_id) is None else fix
-            yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=fix)
+                fix = to_tell(facts.now, node, leader) if observed.moved_from(leader.node_id) is None else fix
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node)
         elif moved and (leader is None or leader.node_id == node):
             evidence = f"its peers use the address {known.raft}, but it advertises {status.advertised.raft}"
             severity = Severity.WARN if leader is None else Severity.INFO
-            yield Diagnosis(severity=severity, node=node, evidence=evidence, fix=_move_back(facts, known, status))
+            yield Diagnosis(severity, evidence, _move_back(facts, known, status), node=node)
         elif not moved and (stale := observed.stale_url(node)) is not None:
             evidence = f"the membership lists it at {stale}, but it advertises {status.advertised.management}"
             fix = Command("member set-address", f"{node}={known.raft},{status.advertised.management}")
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
+    yield from peer_links(facts)
+
+
+def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report voters that cannot reach each other. Writes need only the leader's links, but elections need the others."""
+    for node, known in sorted(facts.now.membership.nodes.items()):
+        if sources := sorted(source for source, target in facts.broken_links if target == node):
+            evidence = f"{node_list(sources)} cannot reach it, so the cluster may not survive the failure of its leader"
+            fix = f"check the link from {node_list(sources)} to {known.raft}: listener, firewall, certificates"
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
@@ -202,30 +214,38 @@ def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         if status.recovering is not None and not must_retire(facts.now, status):  # waiting does not help a fenced node
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
+            yield Diagnosis(Severity.WARN, evidence, _WAIT, node=status.node_id)
         elif facts.now.absence(status.node_id) is Absence.NOT_ADMITTED and not facts.now.is_new_incarnation(status):
             evidence = "its new incarnation is catching up, and does not vote yet"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
+            yield Diagnosis(Severity.WARN, evidence, _WAIT, node=status.node_id)
 
 
 def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = facts.now.leader
-    for node, target in (leader.replication or {}).items() if leader is not None else ():
+    stalled = [node for node, why in facts.now.absences.items() if why is Absence.STALLED]
+    for node in stalled:
+        fix = Advice("check its disk and its network", "if it is catching up", _WAIT)
+        if facts.now.leads(node):
+            hand_over = Advice("to let another voter answer writes", Command("trigger transfer-leader"))
+            fix = Advice("check its disk and its state machine", hand_over if facts.now.quorum.reached else "")
+        if not (facts.now.leads(node) and leader and leader.out_of_service):  # otherwise its alarm has the fix
+            yield Diagnosis(Severity.BAD, facts.now.stall(node), fix, node=node)
+    for node, target in facts.now.targets.items():
         if facts.now.is_misplaced(node):
             continue
         if target.state == Flow.SNAPSHOT:
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
             evidence = f"is receiving a snapshot, {done}"
-            yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("watch", node=node))
+            yield Diagnosis(Severity.INFO, evidence, Command("watch", node=node), node=node)
         elif target.state == Flow.REVERTED and not _is_new_incarnation(facts, node):
             evidence = "lost entries that it had acknowledged"
-            yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=for_older_copy(facts.now, node))
-        elif target.lag > LAG_MAX and not _is_new_incarnation(facts, node):
+            yield Diagnosis(Severity.BAD, evidence, for_older_copy(facts.now, node), node=node)
+        elif target.lag > LAG_MAX and node not in stalled and not _is_new_incarnation(facts, node):
             silent_ms = target.last_ack_ms_ago
             heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
             fix = Advice("check its disk and its network", "it gets a snapshot if the leader no longer has the entries")
             evidence = f"is {target.behind}{f' (limit {LAG_MAX})' if target.is_measured else ''}, {heard}"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -233,12 +253,12 @@ def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
     entries an unreachable node has.
     """
     leader = facts.now.leader
-    for node, target in (leader.replication or {}).items() if leader is not None else ():
+    for node, target in facts.now.targets.items():
         purged = index_of(leader.purged if leader is not None else None)
         if target.matching is not None and target.matching.index < purged and target.state != Flow.SNAPSHOT:
             evidence = f"has entries up to {index_of(target.matching)}, but the log of the leader starts at {purged + 1}"
             fix = "no action is needed: the node gets a snapshot as soon as it is reachable"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _applying(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -247,7 +267,7 @@ def _applying(facts: DoctorInput) -> Iterator[Diagnosis]:
         if behind > LAG_MAX and not status.stopped:
             evidence = f"has not applied {behind} committed entries"
             fix = Advice("if that number does not fall, its state machine or disk is too slow; to watch it", Command("top"))
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
 def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -255,22 +275,21 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
         since = index_of(status.last_log) - index_of(status.snapshot)
         if since > ENTRIES_SINCE_SNAPSHOT_MAX and not status.building_snapshot:
             evidence = f"has {since} entries since its last snapshot, and a restart would apply them all again"
-            fix = Command("snapshot", node=status.node_id)
-            yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
+            fix = Command("trigger snapshot", node=status.node_id)
+            yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
         end, purged = index_of(status.snapshot), index_of(status.purged)
         if end - purged > LOG_ENTRIES_MAX:
             evidence = f"keeps {end - purged} log entries that a snapshot covers"
             fix = Command("purge-log", upto=end, node=status.node_id)
-            yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
 
 
 def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
-    leader = facts.now.leader
-    for node, target in (leader.replication or {}).items() if leader is not None else ():
+    for node, target in facts.now.targets.items():
         if target.revert_armed:
             fix = _whose_permission(facts, node)
             evidence = f"has permission to rejoin once with less data than it acknowledged{permission_expiry(target)}"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _whose_permission(facts: DoctorInput, node: int) -> Hint:
@@ -284,7 +303,7 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
         return "no action is needed: the permission is used up when the leader next connects to the node"
-    revoke = Command("allow-next-revert", to=node, no_allow=True)
+    revoke = Command("trigger allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
     target = facts.now.replication(node)  # if the node is down, a person may be about to use the permission
@@ -302,11 +321,16 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
             evidence = "is drained, and will not start an election until it restarts"
             fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
-            yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
+            if (known := facts.settings.get(status.node_id)) and known.settings.get("raft.enable_elect") is False:
+                evidence = "starts no election, because its node.toml has enable_elect = false"
+                fix = Advice(
+                    "unless that is intended, remove the line, then", Command("rolling-restart", only=status.node_id)
+                )
+            yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
         elif off:
             fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
             evidence = f"switched off: {', '.join(off)}"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
 def _campaigning(facts: DoctorInput) -> list[int]:
@@ -328,7 +352,7 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
             user = "its log" if status.snapshot_is_point else "a snapshot"
             evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {user} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
-            yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_free_space_hint(status))
+            yield Diagnosis(severity, evidence, _free_space_hint(status), node=status.node_id)
 
 
 def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -338,17 +362,20 @@ def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, found in facts.retired.items():
         if sizes := [one.size_bytes for one in found.items if one.kept is None]:
             evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster no longer needs"
-            yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("retired remove", node=node))
+            yield Diagnosis(Severity.INFO, evidence, Command("retired remove", node=node), node=node)
 
 
 def _free_space_hint(status: NodeStatus) -> Hint:
     """Return how to free space. A purge is suggested only if it would delete something."""
     end = index_of(status.snapshot)
     if status.stopped or status.fatal is not None:
-        return "free disk space, then restart its process"
+        return (
+            f"free disk space or enlarge the disk, by at least {human_bytes(SPACE_RESERVE_BYTES)}, then restart its process"
+        )
+    ways = "free disk space, delete keys, or enlarge the disk" if status.kv else "free disk space, or enlarge the disk"
     if end > index_of(status.purged):
-        return Advice("free disk space", "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))
-    return "free disk space (there are no old log entries to delete)"
+        return Advice(ways, "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))
+    return f"{ways} (there are no old log entries to delete)"
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -361,7 +388,9 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
         for alarm in status.alarms:
             if alarm.code in _OF_CERTIFICATES and status.tls is not None:
                 continue
-            if alarm.code == "removed" and facts.now.role(status.node_id) == Role.NONE:
+            if alarm.code == "removed" and (
+                facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
+            ):
                 continue
             if alarm.code in _OF_INCARNATION and (
                 _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or 0)
@@ -370,9 +399,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"{alarm.code}: {alarm.detail}"
             severity = Severity.INFO if alarm.code in ACCEPTED_ALARMS else Severity.BAD
             node = alarm.node or status.node_id
-            yield Diagnosis(
-                severity=severity, node=node, evidence=evidence, fix=_for_alarm(facts, node, alarm), about=alarm.code
-            )
+            yield Diagnosis(severity, evidence, _for_alarm(facts, node, alarm), node=node, about=alarm.code)
 
 
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
@@ -389,7 +416,9 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     ):
         return for_older_copy(facts.now, node)
     rebuild = Command("rejoin-node", node)
-    if alarm.code in {"state_damaged", "cannot_start"}:
+    # Only the hint for a damaged vote offers a recovery. A person must empty that node's directory first.
+    has_vote = all(command.path != "recover plan" for command in alarm.advice.commands)
+    if alarm.code in {"state_damaged", "state_unreadable"} or (alarm.code == "cannot_start" and has_vote):
         return alarm.advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
     return alarm.advice
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path, PurePosixPath
 from typing import Final
 
-from raftctl.advice import NAME, Advice, Command, OtherCommand
+from raft_engine.common.deployment import SHIPPED
+from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import Client, NodeSettings
-from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import in_folder
-from raftctl.credentials.tokens import TOKENS_FILE
+from raftctl.credentials.tokens import TOKENS_FILE, owner_name
 from raftctl.text import listed, node_list, quoted
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
@@ -38,18 +37,16 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
         elif names:
             evidence = "accepts every client without a token, but other nodes require one"
             fix = Advice(_copy(facts, [node]), "set security.tokens in its node.toml")
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
     for names, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(names)}, but other nodes do"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_copy(facts, others or known))
+        yield Diagnosis(Severity.WARN, evidence, _copy(facts, others or known))
     if others and not lacking:
         is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
         evidence = f"the tokens on {node_list(others)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
         if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
             evidence += f", and still include {listed(revoked)}"
-        yield Diagnosis(
-            severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=_copy(facts, others)
-        )
+        yield Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _copy(facts, others))
     yield from _by_name(facts)
 
 
@@ -61,14 +58,14 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     for one in admitted_by_name(facts.now, facts.settings.values()):
         name = str(one.certificate).partition(".")[0].removeprefix("client-")
-        was_revoked = one.name in facts.revoked_names
+        was_revoked = owner_name(one.name) in map(owner_name, facts.revoked_names)
         evidence = f"every certificate named {one.certificate} has the role {one.role}, even a revoked one"
         evidence += f"; the audit log shows that {one.name} was revoked before" * was_revoked
         renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
         fix = Advice(renew, f"give {name} the new certificate and key", _copy(facts, ()))
         if facts.own_clients and one not in facts.own_clients:
             fix = _copy(facts, _known(facts))
-        yield Diagnosis(severity=Severity.WARN if was_revoked else Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, fix)
 
 
 def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
@@ -87,14 +84,14 @@ def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = f"{node_list(without, 'has', 'have')} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
         fix = Advice(_copy(facts, without), "if that file has no admin, first run", create)
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
     known = _known(facts)
     if silent := [node for node in facts.settings if node not in known]:
         evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="upgrade the nodes to version 0.3.0 or later")
+        yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
     for name in sorted({name for one in known.values() for name in one.settings if name.startswith(_SHARED)}):
         values: dict[str, list[int]] = {}
         for node, one in known.items():
@@ -106,7 +103,7 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
             if name.startswith(("tls.", "security.")):
                 then = Advice("then send SIGHUP to each process")
             fix = Advice("unless the difference is intended, write the same value into every node.toml", then)
-            yield Diagnosis(severity=Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence, fix)
 
 
 def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
@@ -114,25 +111,30 @@ def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
 
 
 def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
-    """Return the advice to copy the tokens file, with an `scp` command for each node that was set up by
-    `cluster new`.
-    """
-    source = facts.certificate_folder / TOKENS_FILE
-    commands = [copy_beside(facts, node, "security.tokens", source) for node in nodes]
-    return Advice(Advice(f"copy {quoted(str(source))} to every node"), *commands)
+    by_hand = f"copy {quoted(str(facts.certificate_folder / TOKENS_FILE))} to every node"
+    return to_deliver(facts, by_hand, "security.tokens", nodes)
 
 
-def copy_beside(facts: DoctorInput, node: int, setting: str, *files: Path) -> Command | None:
-    """Return the command that copies files into the directory of a node's setting, if `cluster new`
-    made that directory.
+def are_services(facts: DoctorInput) -> bool:
+    """Return whether the shipped unit runs the nodes. Before 0.5.0, only the path of a node's tokens shows that."""
+    deployments = {status.deployment for status in facts.now.statuses}
+    paths = [one.settings.get("security.tokens") for one in _known(facts).values()]
+    return SHIPPED in deployments or (None in deployments and "/etc/raft/tokens" in paths)
+
+
+def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:
+    """Return how a changed file reaches the nodes.
+
+    Args:
+        by_hand: The advice for nodes that are neither services nor pods. The path that each of `nodes` reads is added.
+        setting: The setting that names the file.
     """
-    known, report = facts.settings.get(node), facts.now.report(node)
-    if known is None or report is None or is_loopback(host := host_of(facts.now, report)):
-        return None
-    place = PurePosixPath(str(known.settings.get(setting))).parent
-    if place.name != f"{facts.now.cluster.lower()}-{node}":
-        return None
-    return OtherCommand("scp", *files, f"[{host}]:{place}/" if ":" in host else f"{host}:{place}/")
+    paths = {node: str(path) for node, one in _known(facts).items() if (path := one.settings.get(setting))}
+    if are_services(facts):
+        return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
+    if any(path.startswith("/etc/raft/secret/") for path in paths.values()):
+        return Advice(f"replace the Kubernetes secret with the files in {facts.certificate_folder} (docs/kubernetes.md)")
+    return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
 
 
 RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

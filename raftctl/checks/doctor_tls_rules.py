@@ -15,7 +15,7 @@ from typing import Any, Final
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.doctor_settings_rules import copy_beside
+from raftctl.checks.doctor_settings_rules import to_deliver
 from raftctl.cluster.models import Certificate, NodeStatus, Tls
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
@@ -27,8 +27,7 @@ _ELSEWHERE: Final = "raftctl did not issue the certificate, so renew it with the
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the certificates that raftctl itself uses."""
     for what, path, ends_at in facts.ending_certificates:
-        severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-        yield Diagnosis(severity=severity, evidence=f"{what} of this machine {expiry(ends_at)}", fix=how_to_renew(path))
+        yield expiring(f"{what} of this machine", ends_at, how_to_renew(path))
 
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -43,8 +42,8 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         begins, key = facts.latest_certificates.get(node := status.node_id, ("", Path()))
         if begins > tls.certificate.not_before and not _is_due(tls.certificate):
             files = key.with_suffix(".crt"), key
-            fix = Advice(Advice(f"copy {listed(files)} to its machine"), copy_beside(facts, node, "tls.cert", *files))
-            yield _remark(node, "does not use its latest certificate", fix)
+            fix = to_deliver(facts, f"copy {listed(files)} to its machine", "tls.cert", [node])
+            yield Diagnosis(Severity.WARN, "does not use its latest certificate", fix, node=node)
 
 
 def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -66,7 +65,9 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
             )
             yield _ending(f"the CA {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
-            renew = Advice(renewing("ca", facts.certificate_folder), "then copy ca.crt to every machine")
+            renew = Advice(
+                renewing("ca", facts.certificate_folder), to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
+            )
             yield _ending(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
@@ -77,7 +78,7 @@ def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if all(map(_is_due, _own_authorities(tls)))]
     for node in lacking:
-        fix = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine"
+        fix = to_deliver(facts, f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine", "tls.ca", [node])
         yield _ending("the newest CA that it trusts", authority, fix, node)
     for node in [] if lacking else [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
         yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
@@ -96,9 +97,12 @@ def _authority_in_use(tls: Tls) -> Certificate | None:
 
 
 def _ending(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:
-    ends_at = seconds(certificate.not_after)
-    severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-    return Diagnosis(severity=severity, node=node, evidence=f"{what} {expiry(ends_at)}", fix=fix)
+    return expiring(what, seconds(certificate.not_after), fix, node)
+
+
+def expiring(what: str, ends_at: float, fix: Hint, node: int | None = None) -> Diagnosis:
+    """Return the diagnosis of a certificate that expires soon, or has expired."""
+    return Diagnosis(Severity.BAD if ends_at < time.time() else Severity.WARN, f"{what} {expiry(ends_at)}", fix, node=node)
 
 
 def _is_due(certificate: Certificate) -> bool:
@@ -128,7 +132,8 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
 
 def _renewed(facts: DoctorInput, node: int) -> Advice:
     command = renewing(f"node-{node}", facts.certificate_folder)
-    return Advice(command, f"then copy node-{node}.crt and node-{node}.key to the node's machine (no restart is needed)")
+    by_hand = f"then copy node-{node}.crt and node-{node}.key to the node's machine (no restart is needed)"
+    return Advice(command, to_deliver(facts, by_hand, "tls.cert", [node]))
 
 
 def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -142,9 +147,7 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
         is_able = report is not None and "tls" in (report.raw or {})
         step = "send SIGHUP to its process" if is_able else "upgrade it"
         fix = f'write [tls] with mode = "allow" into its node.toml, then {step}'
-        yield Diagnosis(
-            severity=Severity.WARN, node=status.node_id, evidence="does not use TLS, but other nodes do", fix=fix
-        )
+        yield Diagnosis(Severity.WARN, "does not use TLS, but other nodes do", fix, node=status.node_id)
     allowing = [status.node_id for status, tls in secure if tls.mode == "allow"]
     if without or not allowing:
         return
@@ -157,14 +160,14 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
             "if it persists, check the certificate",
             Command("cert show", address),
         )
-        yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=show)
+        yield Diagnosis(Severity.WARN, evidence, show, node=node)
     if not plain:
         evidence = f"every link between nodes uses TLS, but {node_list(allowing, 'still accepts', 'still accept')} plaintext"
         require = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
         if any(url.startswith("http:") for url in facts.endpoints):
             refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
             require = Advice("this context uses plaintext too, so first run", refresh, require)
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=require)
+        yield Diagnosis(Severity.WARN, evidence, require)
 
 
 def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -175,7 +178,7 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
             status = secure[node]
             fix = Command("member set-address", f"{node}={status.advertised.raft},https{url[4:]}")
             evidence = f"accepts only TLS, but the membership lists it at {url}"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -192,24 +195,24 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
     lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in _own_authorities(tls)]
     for node in lacking:
-        yield _remark(node, f"does not trust the newest CA, {latest.subject}", f"{copy} its machine")
+        fix = to_deliver(facts, f"{copy} its machine", "tls.ca", [node])
+        yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {latest.subject}", fix, node=node)
     late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
     for node in [] if lacking else late:
-        yield _remark(node, "its certificate is from an earlier CA", _renewed(facts, node))
+        yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renewed(facts, node), node=node)
     if not lacking and not late:
         earlier = listed(sorted(known.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
-        fix = Advice("renew the clients' certificates, too", "then", drop, f"{copy} every machine")
-        yield _remark(None, f"no node has a certificate from {earlier} any more, but the nodes still trust that CA", fix)
+        fix = Advice(
+            "renew the clients' certificates, too", "then", drop, to_deliver(facts, f"{copy} every machine", "tls.ca")
+        )
+        evidence = f"no node has a certificate from {earlier} any more, but the nodes still trust that CA"
+        yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _own_authorities(tls: Tls) -> list[Certificate]:
     """Return the CAs that `raftctl cert ca` made, which carry the cluster's domain as their name."""
     return [one for one in tls.authorities if one.names == (tls.domain,)]
-
-
-def _remark(node: int | None, evidence: str, fix: Hint) -> Diagnosis:
-    return Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=fix)
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:

@@ -77,6 +77,11 @@ def unknown(rule: str, why: str, threshold: str, *, hint: Hint = "", overridable
     )
 
 
+def warning(rule: str, measured: str, threshold: str, *, overridable: bool = False) -> Finding:
+    """Return a finding that warns the operator, but refuses nothing."""
+    return Finding(rule=rule, verdict=Verdict.WARN, measured=measured, threshold=threshold, overridable=overridable)
+
+
 def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
     """Return the findings with the named rules overridden.
 
@@ -112,6 +117,12 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
         rule_ids=[item.rule for item in failed],
         measured={item.rule: {"measured": item.measured, "threshold": item.threshold} for item in failed},
     )
+
+
+def enforce(findings: Sequence[Finding], what: str) -> None:
+    """Raise the `refusal` of an action, if any finding refuses it."""
+    if (error := refusal(findings, what)) is not None:
+        raise error
 
 
 def _hints(failed: Sequence[Finding]) -> Hint:

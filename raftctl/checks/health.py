@@ -87,13 +87,8 @@ def _leader(observed: Observation) -> Check:
     if leader is None:
         doubt = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
         return Check("leader", Condition.NO_QUORUM, doubt or f"no node leads (latest term {observed.term})", bool(doubt))
-    dissent = [
-        status.node_id
-        for status in observed.statuses
-        if status.node_id in observed.membership.voters
-        and not status.stopped
-        and (status.leader, status.term) != (leader.node_id, leader.term)
-    ]
+    voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
+    dissent = [status.node_id for status in voters if (status.leader, status.term) != (leader.node_id, leader.term)]
     measured = f"node {leader.node_id} leads term {leader.term}"
     if dissent:
         return _check("leader", False, f"{measured}; {node_list(dissent, 'disagrees', 'disagree')}")
@@ -106,12 +101,10 @@ def _quorum(observed: Observation) -> Check:
     leader = observed.leader
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
     if silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
-        return _check(
-            "quorum",
-            False,
-            f"{measured}; the leader's last contact with a quorum was {human_ms(silent_ms)} ago",
-            Condition.NO_QUORUM,
-        )
+        measured += f"; the leader's last contact with a quorum was {human_ms(silent_ms)} ago"
+        return Check("quorum", Condition.NO_QUORUM, measured)
+    if observed.has_stalled_leader:
+        return Check("quorum", Condition.NO_QUORUM, f"{measured}; the leader answers no write")
     if not quorum.reached and quorum.takes_writes:
         return _check(
             "quorum", False, f"{measured}; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
@@ -168,13 +161,15 @@ def _replication(observed: Observation) -> Check:
     if leader is None:
         is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
         return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no leader'}")
-    ill: list[str] = []
+    ill = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():
         if target.state == Flow.UNREACHABLE or (
             observed.status(node_id) is None and not observed.answers_only_leader(node_id)
         ):
             ill.append(f"node {node_id} unreachable")
+        elif observed.absence(node_id) is Absence.STALLED and target.state != Flow.SNAPSHOT:
+            ill.append(f"node {node_id} {observed.stall(node_id)}")
         elif target.state != Flow.REPLICATE:
             ill.append(f"node {node_id} {target.condition}")
         elif target.lag > LAG_MAX:
@@ -186,13 +181,11 @@ def _replication(observed: Observation) -> Check:
 
 
 def _recovery(observed: Observation) -> Check:
-    leader = observed.leader
     found = [f"node {status.node_id} is recovering" for status in observed.of_members if status.recovering is not None]
     found += [
         f"node {status.node_id} is {status.bootstrap_state}" for status in observed.of_members if not status.is_started
     ]
-    armed = (leader.replication or {}).items() if leader is not None else ()
-    found += [f"node {node_id} may rejoin with less data" for node_id, target in armed if target.revert_armed]
+    found += [f"node {node} may rejoin with less data" for node, target in observed.targets.items() if target.revert_armed]
     return _check("recovery", not found, listed(found) if found else "no node is recovering or blank")
 
 

@@ -79,7 +79,9 @@ def others_healthy(observed: Observation, target: int) -> Finding:
 
 def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
     if (status := observed.status(node_id)) is not None and status.is_damaged:
-        return "has damaged data", False
+        return f"has {status.data_fault} data", False
+    if observed.absence(node_id) is Absence.STALLED:
+        return observed.stall(node_id), False
     if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
         return f"leads (quorum contact {human_ms(quorum_ms)} ago)", quorum_ms is None or quorum_ms <= contact_ms
@@ -130,10 +132,9 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
         hint = Advice("do not wipe any node, because each may have data that the others lack; see", Command("doctor"))
         return finding("snapshot-or-log", False, "no other voter that answers has intact data", required, hint=hint)
     if leader.is_damaged and leader.node_id != target:
-        measured = f"node {leader.node_id} is the leader, and its data is damaged"
-        return finding(
-            "snapshot-or-log", False, measured, required, hint=Advice("let another node lead", Command("transfer-leader"))
-        )
+        measured = f"node {leader.node_id} is the leader, and its data is {leader.data_fault}"
+        hint = Advice("let another node lead", Command("trigger transfer-leader"))
+        return finding("snapshot-or-log", False, measured, required, hint=hint)
     purged = index_of(leader.purged)
     end = index_of(leader.snapshot)
     last = index_of(leader.last_log)
@@ -143,33 +144,47 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
     return finding("snapshot-or-log", holds, measured, "a log from entry 1, or a snapshot up to the start of the log")
 
 
-def enough_space(observed: Observation, target: int) -> Finding:
+def enough_space(observed: Observation, target: int, *, discards: bool = False) -> Finding:
     """Check that the target has space for the leader's database, and also for a full snapshot unless
     the leader sends its database file. The database of a release before 0.4 is estimated from its rows.
+
+    With `discards`, the target's old database counts as free. If its size is unknown, that of the leader's is assumed.
     """
-    status, leader, needed = observed.status(target), observed.leader, SPACE_RESERVE_BYTES
+    status, leader, needed, old = observed.status(target), observed.leader, SPACE_RESERVE_BYTES, 0
     if leader is not None:
         counts = leader.kv or KeyValueCounts()
         rows_bytes = counts.bytes + _ROW_BYTES * counts.keys
         # These versions do not report the size of the database file.
-        is_estimate = leader.version.startswith(("0.1.", "0.2.", "0.3."))
+        is_estimate = leader.is_before(4)
         has_point = leader.snapshot_is_point or leader.version.startswith("0.3.")
-        is_converted = all(alarm.code != "state_unchecked" for alarm in leader.alarms)
-        is_same_release = status is not None and status.version == leader.version
-        sends_file = has_point and (counts.file_bytes or is_estimate) and is_converted and is_same_release
+        can_send = not leader.is_before(5) or not leader.has_alarm("state_unchecked")
+        takes_file = status is not None and (status.version == leader.version or not (is_estimate or status.is_before(4)))
+        sends_file = has_point and (counts.file_bytes or is_estimate) and can_send and takes_file
+        if status is not None and status.can_discard:
+            old = (status.kv.file_bytes if status.kv and status.applied else 0) or counts.file_bytes or rows_bytes
         snapshot_bytes = 0 if sends_file else rows_bytes
         needed += (rows_bytes if is_estimate else counts.file_bytes) + snapshot_bytes
         # A leader that has only a checkpoint may have to take a full snapshot first.
         to_send = BULK_RESERVE_BYTES + (snapshot_bytes if has_point else 0)
         if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
             measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
-            hint = Advice(f"free space on node {leader.node_id}, or let another node lead", Command("transfer-leader"))
+            hint = Advice(f"free {human_bytes(to_send - leader.free_bytes)} on node {leader.node_id}, or enlarge its disk")
+            others = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
+            if roomy := [one.node_id for one in others if (one.free_bytes or 0) >= to_send]:
+                hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=roomy[0]))
             return finding("space", False, measured, f"at least {human_bytes(to_send)}", hint=hint, overridable=True)
-    free = status.free_bytes if status is not None else None
-    measured = f"{human_bytes(free)} free" if free is not None else "free space is unknown"
-    return finding(
-        "space", free is not None and free >= needed, measured, f"at least {human_bytes(needed)}", overridable=True
-    )
+    required = f"at least {human_bytes(needed)}"
+    if status is None or status.free_bytes is None:
+        return finding("space", False, "free space is unknown", required, overridable=True)
+    free = status.free_bytes + (old if discards else 0)
+    hint = Advice(f"free {human_bytes(needed - free)} on node {target}, or enlarge its disk" if free < needed else "")
+    if free < needed and old and not discards:
+        first = f"free only {human_bytes(needed - free - old)}, and " if free + old < needed else ""
+        hint = Advice(
+            hint, f"or {first}give up any old data of the node", Command("rejoin-node", target, discard_old_data=True)
+        )
+    measured = f"{human_bytes(free)} free{' without the old data' if discards and old else ''}"
+    return finding("space", free >= needed, measured, required, hint=hint, overridable=True)
 
 
 def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, *, retires: bool = False) -> Finding:
@@ -187,7 +202,9 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
     replication = observed.replication(target)
     if replication is not None and replication.revert_armed:
         found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
-        hint = hint or Advice("unless another rejoin is in progress", Command("allow-next-revert", to=target, no_allow=True))
+        hint = hint or Advice(
+            "unless another rejoin is in progress", Command("trigger allow-next-revert", to=target, no_allow=True)
+        )
     status = observed.status(target)
     is_fenced = status is not None and must_retire(observed, status)
     if status is not None and status.recovering is not None and not status.cannot_start and not (retires and is_fenced):

@@ -16,16 +16,19 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.deployment import Deployment
 from raft_engine.common.start_position import has_predecessor
-from raftctl.advice import DIR, FILE, Advice, Command, EngineCommand, Placeholder
+from raftctl.advice import FILE, Advice, Command, EngineCommand, Placeholder
 from raftctl.checks.findings import Finding, finding, unknown
-from raftctl.cluster.majority import majority
+from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import BEFORE_LOG, Address, LogId
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import usage
 from raftctl.text import by_count, listed, node_list, printable
 
-TO_REPORT: Final = Advice("stop the node, then run on its machine", EngineCommand("inspect", DIR, o="json").into("n1.json"))
+TO_REPORT: Final = Advice(
+    "stop the node, then run on its machine", EngineCommand("inspect", config="node.toml", o="json").into("n1.json")
+)
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,7 +90,6 @@ class _Log(msgspec.Struct, frozen=True, kw_only=True):
 class _Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     last_log_id: LogId
     is_whole: bool
-    is_point: bool = False
     membership: Configuration
 
 
@@ -125,6 +127,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: tuple[_Snapshot, ...] | None = None
     state_machine: _Machine | None = None
     served_class: str | None = None
+    deployment: Deployment | None = None
     contact: Contact | None = None
     problems: tuple[_Problem, ...] = ()
     skips_damaged: bool = False
@@ -219,7 +222,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def sound(self) -> dict[int, str]:
         """The incarnation of each survivor that holds everything that it acknowledged."""
-        return _sound(self.survivors)
+        return {report.node_id: report.identity.incarnation for report in self.survivors if report.keeps_promises}
 
     @property
     def sound_voters(self) -> list[int]:
@@ -304,10 +307,6 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
         raise usage(f"the reports are of different clusters: {text}", "pass only the reports of one cluster")
 
 
-def _sound(reports: Sequence[Report]) -> dict[int, str]:
-    return {report.node_id: report.identity.incarnation for report in reports if report.keeps_promises}
-
-
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:
     known = [configuration for report in reports for configuration in report.configurations]
     return max(known, key=lambda one: (one.log_id or BEFORE_LOG, len(one.configs)))
@@ -323,8 +322,7 @@ def _holds_one_of_each_quorum(config: Mapping[int, str], present: Mapping[int, s
 
     If so, every acknowledged entry is in the log of some survivor.
     """
-    quorum = majority(len(config))
-    return _left(config, present) >= len(config) - quorum + 1
+    return _left(config, present) >= in_every_majority(len(config))
 
 
 def _fork(report: Report, chosen: Report) -> int | None:

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.deployment import SHIPPED
 from raftctl.advice import FILE, REPORT, URL, Advice, Command, EngineCommand, Hint, N, see
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.sites import Site, site_among
 from raftctl.cluster.states import Flow
 from raftctl.text import node_list
 
@@ -62,6 +64,12 @@ def must_retire(observed: Observation, status: NodeStatus) -> bool:
     return status.is_older_copy or (target is not None and target.state == Flow.REVERTED and not target.revert_armed)
 
 
+def has_lost_vote(observed: Observation, node: int) -> bool:
+    """Whether a voter runs on an empty or outdated directory, and so can return only with a new incarnation."""
+    status = observed.status(node) if node in observed.membership.voters else None
+    return status is not None and (observed.is_new_incarnation(status) or must_retire(observed, status))
+
+
 def is_retired(observed: Observation, node: NodeReport) -> bool:
     """Whether an endpoint is unreachable and is not a member's address. While a member is unreachable,
     the endpoint may be another name of that member.
@@ -93,17 +101,16 @@ def to_move(observed: Observation, status: NodeStatus) -> Advice:
     if observed.leader is not None or _has_quorum_in_place(observed):
         return Advice(Command("member set-address", _member(status)))
     moved = [other for other in observed.statuses if observed.moved_from(other.node_id) is not None]
-    command = EngineCommand("set-address", *map(_member, moved), config="node.toml")
+    command: Command = EngineCommand("set-address", *map(_member, moved), config="node.toml")
+    if status.deployment == SHIPPED:  # only services have the same path on every machine
+        command = Site(SHIPPED).fit(command)
     return Advice("stop every node, then run on each machine", command, "then start the nodes")
 
 
-def to_tell(node: int, moved: NodeStatus) -> Advice:
+def to_tell(observed: Observation, node: int, moved: NodeStatus) -> Advice:
     """Return how to tell a node about a change of addresses that the node has missed."""
-    return Advice(
-        f"stop node {node}, then run on its machine",
-        EngineCommand("set-address", _member(moved), config="node.toml"),
-        "then start the node",
-    )
+    command = EngineCommand("set-address", _member(moved), config="node.toml")
+    return site_among(observed.statuses, node).while_stopped(f"node {node}", command)
 
 
 def _has_quorum_in_place(observed: Observation) -> bool:
@@ -126,11 +133,11 @@ def to_readmit(membership: Membership, node: int) -> Command:
     vote to lose.
     """
     if node in membership.learners and node not in membership.voters:
-        return Command("allow-next-revert", to=node)
-    return Command("rejoin-node", node, blank=True)
+        return Command("trigger allow-next-revert", to=node)
+    return Command("rejoin-node", node)
 
 
-def _or_readmit(observed: Observation, node: int, back: str, emptied: str) -> Advice:
+def _or_readmit(observed: Observation, node: int, back: str, emptied: Hint) -> Advice:
     """Return the advice `back`, followed by how the node can rejoin empty, or by why it cannot."""
     if not has_quorum_without(observed, node):
         return Advice(back, _NO_QUORUM)
@@ -140,7 +147,10 @@ def _or_readmit(observed: Observation, node: int, back: str, emptied: str) -> Ad
 def for_missing_directory(observed: Observation, node: int) -> Advice:
     """Return advice for a running node whose data directory was moved or removed."""
     back = f"restore the data directory of node {node} and restart its process"
-    return _or_readmit(observed, node, back, "if it is lost, restart the process with an empty directory")
+    emptied = Advice("if it is lost, restart the process with an empty directory")
+    if observed.cluster == "dev":  # the name of every local cluster
+        emptied = Advice(emptied, "in a local cluster", Command("dev stop", node), "then", Command("dev start", node))
+    return _or_readmit(observed, node, back, emptied)
 
 
 def for_older_copy(observed: Observation, node: int) -> Advice:
@@ -157,6 +167,15 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
 
 def for_new_incarnation(observed: Observation, node: int) -> Advice:
     """Return advice for a node that runs with an empty data directory."""
+    if (status := observed.status(node)) is not None and status.data_elsewhere is not None:
+        back = f"correct data_dir, the link or the mount, and restart node {node}"
+        return _or_readmit(
+            observed,
+            node,
+            back,
+            "only if that data is of no use, add .lost to the name of its directory "
+            "(or take its volume out of fstab), and restart the node",
+        )
     if has_quorum_without(observed, node):
         return Advice(to_readmit(observed.membership, node).automatic())
     back = f"restore the data directory of node {node} as it was when the node stopped, and restart its process"
@@ -198,7 +217,7 @@ def no_leader(observed: Observation) -> tuple[str, Hint]:
         return f"there is no leader, because the other nodes still use the old address of {numbers}", to_move(
             observed, moved[0]
         )
-    return "there is no leader", Advice(see("status"), "to start an election", Command("elect", node=N))
+    return "there is no leader", Advice(see("status"), "to start an election", Command("trigger elect", node=N))
 
 
 def to_restore_quorum(observed: Observation, *, without: int | None = None) -> Advice:
@@ -228,7 +247,8 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     # Starting a stopped engine is the quickest way.
     parts = [_to_count_again(observed, status) for status in answering if status.stopped]
     if silent:
-        parts.append(f"start {node_list(silent)} with {had}")
+        starts = [site_among(observed.statuses, node).service("start") for node in silent]
+        parts.append(Advice(f"start {node_list(silent)} with {had}", Advice(*starts)))
     parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
     if lost:
         parts += [
@@ -244,7 +264,7 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """
     node, why = status.node_id, observed.absence(status.node_id)
     if status.fatal is not None:
-        return f"fix the cause of the failure of node {node}, and restart its process"
+        return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:
         runs = [one.run for one in observed.statuses if one.run is not None and one.run.running and node in one.run.nodes]
         return f"restart the process of node {node} to start its stopped engine{', unless a run is still in progress' if runs else ''}"

@@ -1,4 +1,4 @@
-"""The rules before `rejoin-node`, with and without `--blank`: the identity of the node, and a
+"""The rules before both procedures of `rejoin-node`: the identity of the node, and a
 quorum of the others.
 """
 
@@ -37,12 +37,17 @@ from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import listed, node_list
 
+_SPACE_LATER = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
 
-def rejoin_rules(observed: Observation, target: int, lock_holder: LockHolder | None) -> list[Finding]:
+
+def rejoin_rules(
+    observed: Observation, target: int, lock_holder: LockHolder | None, *, discards: bool = False
+) -> list[Finding]:
     """Return the rules of a rejoin that keeps the vote, in the order of the table.
 
     Args:
         lock_holder: The run that holds the cluster's lock, if any.
+        discards: The run deletes the node's old data.
     """
     return [
         _identity(observed, target),
@@ -53,9 +58,15 @@ def rejoin_rules(observed: Observation, target: int, lock_holder: LockHolder | N
         no_other_recovering(observed, target),
         _holders_without_target(observed, target),
         snapshot_or_log(observed, target),
-        enough_space(observed, target),
+        enough_space(observed, target, discards=discards),
         no_lock(observed, target, lock_holder),
     ]
+
+
+def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder | None) -> list[Finding]:
+    """Return the rules for starting a node in order to rebuild it: those that can be checked while the node is down."""
+    rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in {"identity", "space", "no-lock"}]
+    return [*rules, _SPACE_LATER, no_lock(observed, 0, lock_holder)]
 
 
 def _identity(observed: Observation, target: int) -> Finding:
@@ -155,7 +166,7 @@ def _may_count(observed: Observation, node: int) -> bool:
         return False
     if observed.status(node) is not None:
         absence = observed.absence(node)
-        return absence is None or (absence is Absence.RECOVERING and observed.leader is not None)
+        return absence is None or (absence in {Absence.RECOVERING, Absence.STALLED} and observed.leader is not None)
     replication = observed.replication(node)
     is_followed = any(status.leader == node for status in observed.statuses)
     return is_followed or (replication is not None and replication.state == Flow.REPLICATE)
@@ -169,7 +180,14 @@ def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Findin
 
 
 def blank_rules(
-    observed: Observation, target: int, lock_holder: LockHolder | None, *, starts: bool, retires: bool = True
+    observed: Observation,
+    target: int,
+    lock_holder: LockHolder | None,
+    *,
+    starts: bool,
+    retires: bool = True,
+    is_asked: bool = False,
+    discards: bool = False,
 ) -> list[Finding]:
     """Return the rules of a rejoin with an empty data directory.
 
@@ -177,21 +195,22 @@ def blank_rules(
         starts: The runbook starts the node, so the node need not answer yet.
         retires: The runbook sets an older copy of the directory aside, so the directory need not be empty
             yet.
+        is_asked: The operator has said that the directory is lost, so signs of data elsewhere are only a warning.
     """
     return [
-        _blank_target(observed, target, starts=starts, retires=retires),
+        _blank_target(observed, target, starts=starts, retires=retires, is_asked=is_asked),
         one_leader(observed if observed.is_up(target) else observed.without(target)),  # a fenced node knows no leader
         config_settled(observed, target),
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
         snapshot_or_log(observed, target),
-        _blank_space(observed, target, starts=starts),
+        _SPACE_LATER if starts and observed.status(target) is None else enough_space(observed, target, discards=discards),
         no_lock(observed, target, lock_holder, retires=retires),
     ]
 
 
-def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool) -> Finding:
+def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool, is_asked: bool) -> Finding:
     """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
     is_voter = target in observed.membership.voters
@@ -219,8 +238,13 @@ def _blank_target(observed: Observation, target: int, *, starts: bool, retires: 
         measured += "; the directory is an older copy" + (", and is moved aside first" if retires else "")
     hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else Advice()
     if is_blank and not is_voter:
-        hint = Advice("a learner has no vote to lose", Command("allow-next-revert", to=target))
-    return finding("blank-target", is_voter and same_cluster and is_blank, measured, threshold, hint=hint)
+        hint = Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
+    holds = is_voter and same_cluster and is_blank
+    if holds and (alarm := status.data_elsewhere) is not None:
+        hint = for_new_incarnation(observed, target)
+        found = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
+        return msgspec.structs.replace(found, verdict=Verdict.WARN) if is_asked else found
+    return finding("blank-target", holds, measured, threshold, hint=hint)
 
 
 def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> Advice:
@@ -232,9 +256,3 @@ def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> 
     if must_retire(observed, status):
         return for_older_copy(observed, status.node_id)
     return Advice("the node has its data, so leave out --blank", Command("rejoin-node", status.node_id))
-
-
-def _blank_space(observed: Observation, target: int, *, starts: bool) -> Finding:
-    if starts and observed.status(target) is None:
-        return finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
-    return enough_space(observed, target)

@@ -15,6 +15,7 @@ from raftctl.checks.recovery import not_identified
 from raftctl.checks.recovery_advice import to_readmit
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
+from raftctl.cluster.sites import site_among, site_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_bytes, listed, node_list, printable
 
@@ -39,13 +40,15 @@ def member_rules(
     full = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
     names = sorted({printable(status.cluster) for status in statuses.values()})
     if any(status.cluster_id == cluster_id for status in statuses.values()):
-        emptying = Advice(
-            "stop the node, then run on its machine", EngineCommand("new-cluster", config="node.toml", join=cluster_id)
-        )
+        join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
+        emptying = Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in full))
     else:
         keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
         anew = EngineCommand("new-cluster", config="node.toml", from_=file)
-        emptying = Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", anew)
+        first = site_among([*statuses.values()], next(iter(members), None))
+        if first.deployment.is_service:  # its user cannot read the operator's files
+            anew = anew.with_options(from_="-", confirm=names[0]).reading(str(file))
+        emptying = Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first.fit(anew))
     return [
         finding(
             "right-nodes",

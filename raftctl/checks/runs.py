@@ -110,7 +110,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
             # Without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
             fix = fix.under("once there is a quorum")
-            return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
+            return [*others, Diagnosis(severity, evidence, fix, rule=_RULE)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node empty on a new machine"
             fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
@@ -119,7 +119,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
                 "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode())
             )
             fix = Advice(fix, give_up)
-        finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
+        finding = Diagnosis(severity, evidence, fix, rule=_RULE)
     return [finding, *others]
 
 
@@ -137,10 +137,10 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
             command.with_options(override="no-lock") if isinstance(command, Command) else f"{command} --override no-lock"
         )
         fix = Advice("wait for the run", "only if its process is gone", forced)
-        return Diagnosis(rule=_RULE, severity=Severity.WARN, evidence=evidence, fix=fix)
+        return Diagnosis(Severity.WARN, evidence, fix, rule=_RULE)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
     evidence = f"{line}; there is nothing to do (if the run was killed, doctor reports that {when})"
-    return Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=evidence)
+    return Diagnosis(Severity.INFO, evidence, rule=_RULE)
 
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:

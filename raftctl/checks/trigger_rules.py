@@ -9,9 +9,10 @@ import msgspec
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.succession import rank
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.findings import Finding, Verdict, finding
+from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
@@ -46,7 +47,10 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     """
 
     def order(node: int) -> tuple[object, ...]:
-        status, is_ready = observed.status(node), observed.replication(node) is None or observed.has_caught_up(node, LAG_MAX)
+        status, is_ready = (
+            observed.status(node),
+            observed.replication(node) is None or not observed.why_behind(node, LAG_MAX),
+        )
         return rank(node, is_ready, status.fitness if status is not None else 0, observed.lag(node) or 0)
 
     return min(voters, key=order)
@@ -68,14 +72,14 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     findings.append(reached)
     replication = observed.replication(to)
     if replication is not None and reached.verdict is Verdict.OK:
-        measured = f"node {to} is {replication.condition}"
-        flows = replication.state == Flow.REPLICATE and replication.lag <= LAG_MAX
+        behind = observed.why_behind(to, LAG_MAX)
+        measured = behind or f"node {to} is {replication.condition}"
         findings.append(
-            finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
+            finding("target-caught-up", not behind, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
         )
     if (status := observed.status(to)) is not None and status.is_damaged:
-        measured = f"the data of node {to} is damaged, so it will hand leadership to an intact voter; no node can be rebuilt while it leads"
-        findings.append(Finding(rule="target-whole", verdict=Verdict.WARN, measured=measured, threshold="intact data"))
+        measured = f"node {to} has {status.data_fault} data, so it will hand over to an intact voter; no node can be rebuilt while it leads"
+        findings.append(warning("target-whole", measured, "intact data"))
     return findings
 
 
@@ -134,9 +138,9 @@ def how_to_elect(leader: int, node: int) -> Advice:
     return Advice(
         f"node {leader} is the leader",
         "to replace it",
-        Command("transfer-leader", to=node),
-        "to force an election, as openraft's elect does",
-        Command("elect", node=node, force=True),
+        Command("trigger transfer-leader", to=node),
+        "to campaign as well if that fails",
+        Command("trigger elect", node=node, force=True),
     )
 
 
@@ -165,7 +169,7 @@ def quorum_warning(observed: Observation) -> list[Finding]:
     if observed.leader is None or quorum.reachable >= quorum.needed:
         return []
     measured = f"node {observed.leader.node_id} leads, but only {quorum.reachable} of {quorum.voters} voters are up"
-    return [Finding(rule="quorum", verdict=Verdict.WARN, measured=measured, threshold=f"a quorum of {quorum.needed}")]
+    return [warning("quorum", measured, f"a quorum of {quorum.needed}")]
 
 
 def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False) -> list[Finding]:
@@ -175,7 +179,7 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
-    take = Command("snapshot", all=everywhere, node=None if everywhere else status.node_id)
+    take = Command("trigger snapshot", all=everywhere, node=None if everywhere else status.node_id)
     hint = (
         Advice("add --snapshot, or first run", take) if runs else Advice("the node's engine is not running", see("doctor"))
     )
@@ -205,10 +209,25 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
         )
     if allow and observed.is_up(to) and not observed.leads(to):
         measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
-        findings.append(
-            Finding(rule="target-stopped", verdict=Verdict.WARN, measured=measured, threshold=f"node {to} is stopped")
-        )
+        findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
     alone = no_other_recovering(observed, to)
     if allow and alone.verdict.refuses:
         findings.append(msgspec.structs.replace(alone, verdict=Verdict.WARN))
-    return findings
+    return [*findings, _few_reverts(observed, to)] if allow else findings
+
+
+def _few_reverts(observed: Observation, to: int) -> Finding:
+    """Check that a further permission leaves a quorum of voters that have none. A first permission always passes."""
+    voters = observed.membership.voters
+    others = [node for node in voters if node != to and (one := observed.replication(node)) and one.revert_armed]
+    return finding(
+        "few-reverts",
+        not others or to not in voters or len(voters) - len(others) - 1 >= majority(len(voters)),
+        f"other voters that may rejoin with less data: {listed(others) if others else 'none'}",
+        "a quorum of voters without this permission",
+        hint=Advice(
+            "wait until they are back, or revoke their permission",
+            *(Command("trigger allow-next-revert", to=node, no_allow=True) for node in others),
+        ),
+        overridable=True,
+    )

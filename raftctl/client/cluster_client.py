@@ -24,6 +24,7 @@ from raftctl.client.endpoint_selection import EndpointSelector
 from raftctl.client.http import Http, NoTimeLeftError, no_node_answers
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ask_each
+from raftctl.client.progress import ProgressSampler
 from raftctl.client.replies import (
     GAVE_UP,
     cannot_serve,
@@ -40,7 +41,7 @@ from raftctl.cluster import models
 from raftctl.cluster.models import Address, EngineRun, Expect, LogId, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ignoring
 
 T = TypeVar("T")
 
@@ -65,6 +66,7 @@ class HttpClusterClient:
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
+        self._progress = ProgressSampler(http.deadline)
         self._gets_packed = True
         """Whether lists come in the packed format. False once a node of version 0.2.0 was asked for a list."""
 
@@ -77,7 +79,7 @@ class HttpClusterClient:
         return meant[0] if meant is not None else ""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        return self._nodes.observe(full_timeout_for=full_timeout_for)
+        return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
 
     def stay_with_cluster(self) -> None:
         """Refuse the cluster's successor from now on, because a plan relies on this cluster's revisions."""
@@ -97,6 +99,10 @@ class HttpClusterClient:
             return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
+    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
+        replies = self._get_each(nodes, "/v1/cluster", models.Peers)
+        return {node: one.unreached for node, one in replies.items() if isinstance(one, models.Peers)}
+
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
         """Return the refusal of each node that denies the caller this role. The method sends only reads."""
         replies = self._get_each(nodes, _READ_THAT_NEEDS[role], bytes)
@@ -109,6 +115,12 @@ class HttpClusterClient:
     def retired(self, nodes: Sequence[int]) -> Mapping[int, models.RetiredList | CtlError]:
         """Return the directories with retired data of each node, or its error."""
         return self._get_each(nodes, "/v1/node/retired", models.RetiredList)
+
+    def check_log(self, node: int, *, wait_s: float) -> list[str] | None:
+        """Make a node read its whole log, and return the problems. Return None for a node before 0.5, which cannot."""
+        with ignoring("not_found"):
+            return self._call(node, "GET", "/v1/check-log", models.LogCheck, wait_s=wait_s).problems
+        return None
 
     def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
         """Return each node's metrics in the Prometheus text format, or the node's error."""
@@ -214,6 +226,9 @@ class HttpClusterClient:
         path = f"/v1/barrier?wait={_duration(wait_s)}"
         return self._call(None, "POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
 
+    def append_entry(self, *, wait_s: float) -> None:
+        self.barrier([], digest=False, expect=None, wait_s=wait_s)
+
     def stop_raft(self, node: int) -> models.ActionReply:
         return self._act(node, "/v1/node/stop-raft", {}, None, 0.0)
 
@@ -248,8 +263,10 @@ class HttpClusterClient:
         body = {"confirm_node": node, "confirm_cluster": cluster, "incarnation": incarnation}
         return self._call(node, "POST", "/v1/node/retire", models.ActionReply, body, wait_s=_DISK_WAIT_S)
 
-    def remove_retired(self, node: int, *, cluster: str, retired: str) -> models.ActionReply:
+    def remove_retired(self, node: int, *, cluster: str, retired: str, discard: bool = False) -> models.ActionReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
+        if discard:  # nodes before 0.5.0 refuse the field
+            body["discard"] = True
         return self._call(node, "POST", "/v1/node/remove-retired", models.ActionReply, body, wait_s=_PART_WITHIN_S)
 
     # -- backups -----------------------------------------------------------------------------------
@@ -262,11 +279,8 @@ class HttpClusterClient:
             skip_damaged: The backup holds only the node's intact keys.
         """
         query, body = f"?wait={_duration(wait_s)}", {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
-        try:
+        with ignoring("not_found"):  # version 0.2 has only `/v1/backup`
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
-        except CtlError as error:
-            if error.code != "not_found":  # version 0.2 has only `/v1/backup`
-                raise
         return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> models.BackupPart:

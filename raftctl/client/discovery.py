@@ -357,9 +357,9 @@ class Discovery:
             node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
         }
         self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
-        self._leader = observed.leader.node_id if observed.leader is not None else None
+        self._leader = observed.leader_id
         self._surveyed = True
-        self._has_old_nodes |= any(status.version.startswith(("0.1.", "0.2.")) for status in observed.statuses)
+        self._has_old_nodes |= any(status.is_before(3) for status in observed.statuses)
 
     def leader(self) -> int:
         if self._leader is None:

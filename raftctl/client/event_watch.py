@@ -21,21 +21,6 @@ from raftctl.cluster.wording import replication_state
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
 
-KINDS: Final = (
-    "leader",
-    "term",
-    "membership",
-    "replication",
-    "snapshot",
-    "purge",
-    "revert",
-    "alarm",
-    "status",
-    "connection",
-)
-"""The event kinds of the endpoint, the status at the start of a stream, and the state of the
-connection.
-"""
 RETRY_S: Final = 1.0
 FIRST_EVENT_S: Final = 5.0
 """A stream begins with the node's status. If the status does not arrive within this time, that is reported."""
@@ -205,3 +190,7 @@ _SENTENCES: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
     "status": _status,
     "connection": lambda data: str(data.get("detail")),
 }
+KINDS: Final = tuple(_SENTENCES)
+"""The event kinds of the endpoint, the status at the start of a stream, and the state of the
+connection.
+"""

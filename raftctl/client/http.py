@@ -72,7 +72,7 @@ class Http:
         changes: UnconfirmedChanges | None = None,
     ) -> None:
         self._request_timeout_s = request_timeout_s
-        self._deadline = deadline or Deadline(0.0)
+        self.deadline = deadline or Deadline(0.0)
         self._poll_timeout_s = min(poll_timeout_s or request_timeout_s, request_timeout_s)
         self.has_longer_timeout = self._poll_timeout_s < request_timeout_s
         self._token = token
@@ -90,17 +90,17 @@ class Http:
     @property
     def poll_timeout_s(self) -> float:
         """The timeout of a status poll. It is at most half of the time left, because another request follows the poll."""
-        return min(self._poll_timeout_s, self._deadline.left_s / 2)
+        return min(self._poll_timeout_s, self.deadline.left_s / 2)
 
     @property
     def full_timeout_s(self) -> float:
         """Timeout of a status poll that the next step depends on."""
-        return min(self._request_timeout_s, self._deadline.left_s / 2)
+        return min(self._request_timeout_s, self.deadline.left_s / 2)
 
     @property
     def has_time(self) -> bool:
         """Whether there is time for another request."""
-        return not self._deadline.is_over
+        return not self.deadline.is_over
 
     def send(
         self,
@@ -127,13 +127,13 @@ class Http:
         url = self.as_asked(url)
         if self._read_only and method != "GET":
             raise CtlError("bug", f"a dry run was about to send {method} {url}; nothing was sent")
-        left_s = self._deadline.left_s
+        left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
         all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
         timeout_s = self._request_timeout_s if within_s is None else within_s
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
-        cut_by = self._deadline.option if timeout_s < _ENOUGH_S and left_s < self._request_timeout_s else None
+        cut_by = self.deadline.option if timeout_s < _ENOUGH_S and left_s < self._request_timeout_s else None
         tls = None if is_plain(url) else self._context
         track = self._changes.track(method, url)
         with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
@@ -146,8 +146,8 @@ class Http:
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
-        option = self._deadline.option
-        over = f"{option} of {self._deadline.seconds:g} s has expired"
+        option = self.deadline.option
+        over = f"{option} of {self.deadline.seconds:g} s has expired"
         if method == "GET":
             return NoTimeLeftError(f"{url}: not polled: {over}", option)
         return CtlError("out_of_time", f"{method} {url} was not sent: {over}", hint=f"use a longer {option}")

@@ -23,7 +23,7 @@ from raftctl.cluster.models import (
     WriteReply,
 )
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ignoring
 
 
 class ClusterClient(Protocol):
@@ -47,6 +47,9 @@ class ClusterClient(Protocol):
 
     def status(self, node: int) -> NodeStatus: ...
 
+    def append_entry(self, *, wait_s: float) -> None:
+        """Append an entry that changes no data. On an idle cluster, only a write reveals a disk that hangs."""
+
     def heartbeat(self, *, wait_s: float) -> ActionReply: ...
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
@@ -66,6 +69,9 @@ class ClusterClient(Protocol):
                 `precondition_failed`.
         """
 
+    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
+        """Return the members that each node cannot reach. Nodes that do not report this are left out."""
+
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """Return by how many seconds, at least and at most, the clock of each node is ahead. Nodes
         that do not answer are left out.
@@ -82,3 +88,10 @@ class ClusterClient(Protocol):
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply: ...
 
     def close(self) -> None: ...
+
+
+def find_key(client: ClusterClient, key: bytes, consistency: str) -> Value | None:
+    """Return the value of a key, or None if there is no such key."""
+    with ignoring("key_not_found"):
+        return client.kv_get(key, consistency=consistency)
+    return None

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import queue
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Generic, TypeVar
 
+from raftctl.client.transport import in_background
 from raftctl.errors import CtlError
 
 T = TypeVar("T")
@@ -59,7 +60,7 @@ class ParallelCalls(Generic[T, R]):
     def _begin(self) -> None:
         while self._waiting and self._running < AT_ONCE_MAX:
             self._running += 1
-            threading.Thread(target=self._run, args=(self._waiting.popleft(),), daemon=True).start()
+            in_background(partial(self._run, self._waiting.popleft()))
 
     def _run(self, item: T) -> None:
         try:
@@ -72,9 +73,7 @@ def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
     """Return the results, in the order of the items."""
     numbered: ParallelCalls[int, R] = ParallelCalls(lambda number: ask(items[number]))
     numbered.add(range(len(items)))
-    results: dict[int, R] = {}
-    while (came := numbered.next()) is not None:
-        results[came[0]] = came[1]
+    results = dict(iter(numbered.next, None))
     return [results[number] for number in range(len(items))]
 
 

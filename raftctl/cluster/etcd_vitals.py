@@ -32,6 +32,8 @@ class Metrics(msgspec.Struct, frozen=True, kw_only=True):
     leader_changes: int | None = None
     wal_fsync_p99_s: float | None = None
     commit_p99_s: float | None = None
+    active_peers: list[str] | None = None
+    """The ids of the members to which it is connected."""
 
 
 class CertificateInUse(msgspec.Struct, frozen=True):

@@ -10,8 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from raft_engine.common.deployment import SAVED_KEYS
+from raft_engine.common.service_layout import SERVICE_DATA
 from raftctl.advice import DIR, FILE, NAME, Advice, Command, EngineCommand
 from raftctl.cluster.models import Membership, NodeStatus
+from raftctl.cluster.sites import site_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -81,12 +84,14 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
             "keep the node's data", use, f'if the context sets cluster-id, change it to "{status.cluster_id}"', drop
         )
     if status.cluster == name:
+        site = site_of(status)
+        directory, file = (SERVICE_DATA, SAVED_KEYS) if site.deployment.is_service else (DIR, FILE)
         return Advice(
             "two clusters of this name run, and each may hold writes that the other lacks: decide which one to keep",
             'stop all nodes of the other cluster, and save its data (docs/disaster.md, "Two clusters")',
-            EngineCommand("backup", DIR, FILE),
+            site.fit(EngineCommand("backup", directory, file)),
             f"if {cluster_id[:8]} is the one to keep, then on each node of the other cluster",
-            EngineCommand("new-cluster", config="node.toml", join=cluster_id),
+            site.fit(EngineCommand("new-cluster", config="node.toml", join=cluster_id)),
         )
     return Advice(
         f"if it is meant for this cluster: back up cluster {status.cluster!r} and remove the node from it first", drop

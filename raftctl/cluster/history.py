@@ -156,7 +156,7 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
                 (begin, end)
             )
     others = [*map(_action, commands.values()), *_local_events(lines), *_changes_of_access(lines)]
-    return list(heapq.merge(sorted(others, key=_time), ordered, key=_time))
+    return list(heapq.merge(sorted(others, key=lambda event: event.at), ordered, key=lambda event: event.at))
 
 
 def _agreed(lines: Sequence[_Line]) -> list[_Line]:
@@ -195,10 +195,6 @@ def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[s
         for line in _readable(log)
         for name in {one.split()[-1] for one in line.revoked} - {one.split()[-1] for one in line.granted}
     )
-
-
-def _time(event: Event) -> str:
-    return event.at
 
 
 def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:
@@ -244,7 +240,8 @@ def _members(line: _Line) -> Event:
 def _is_noise(begin: _Line, end: _Line | None) -> bool:
     """Whether a request is only a detail of a command that has an event already."""
     is_repeated = begin.path.startswith("/v1/kv") and end is not None and end.code in {"precondition_failed", "not_leader"}
-    return is_repeated or begin.path.startswith("/v1/backup/")
+    is_check = begin.path == "/v1/barrier" and begin.command.startswith("member ")  # the change may still be refused
+    return is_repeated or is_check or begin.path.startswith("/v1/backup/")
 
 
 def _action(requests: Sequence[tuple[_Line, _Line | None]]) -> Event:

@@ -12,6 +12,8 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.alarm_codes import exclusion
+from raft_engine.common.deployment import Deployment
+from raft_engine.common.entry_waits import own_position
 from raft_engine.common.run_record import RunSummary
 from raftctl.cluster.node_hints import Hinted
 from raftctl.cluster.released_hints import split_detail
@@ -38,12 +40,6 @@ class LogId(msgspec.Struct, frozen=True, order=True):
 BEFORE_LOG: Final = LogId(0, 0, 0)
 
 
-class Vote(msgspec.Struct, frozen=True):
-    term: int = 0
-    node_id: int = 0
-    committed: bool = False
-
-
 class Address(msgspec.Struct, frozen=True):
     raft: str = ""
     management: str = ""
@@ -67,6 +63,10 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
     def members(self) -> list[int]:
         """Voters and learners, in order."""
         return sorted({*self.voters, *self.learners})
+
+    def differs_from(self, other: Membership) -> bool:
+        """Return whether the members or their roles differ. etcd has no log id that would tell."""
+        return (self.configs, self.incarnations) != (other.configs, other.incarnations)
 
     @property
     def order(self) -> LogId:
@@ -221,7 +221,6 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     state: str = ""
     recovering: Recovery | None = None
     term: int = 0
-    vote: Vote = Vote()
     leader: int | None = None
     last_log: LogId | None = None
     committed: LogId | None = None
@@ -241,9 +240,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     free_bytes: int | None = None
     kv: KeyValueCounts | None = None
     snapshot_is_point: bool = False
+    deployment: Deployment | None = None
     tls: Tls | None = None
     election_timeout_max_ms: float | None = None
     replication: dict[int, Replication] | None = None
+    waiting_ms: dict[int, float] = {}
+    stalled_members: tuple[int, ...] = ()
     etcd: EtcdStatus | None = None
     continues: dict[str, LogId | None] = {}
     run: RunSummary | None = None
@@ -252,6 +254,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def data_bytes(self) -> int | None:
         """Size of the state machine, None if it is not reported."""
         return self.kv.bytes if self.kv is not None else None
+
+    @property
+    def positions(self) -> dict[int, int]:
+        """For each member, the last entry that does not wait for it according to this leader."""
+        own = own_position(index_of(self.last_log), index_of(self.committed), index_of(self.applied))
+        return {node: index_of(target.matching) for node, target in (self.replication or {}).items()} | {self.node_id: own}
 
     @property
     def leads(self) -> bool:
@@ -271,12 +279,21 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """Whether the node's data directory is an older copy. Peers refuse the node, because they know a
         later boot of it.
         """
-        return any(alarm.code == "older_copy" for alarm in self.alarms)
+        return self.has_alarm("older_copy")
+
+    @property
+    def data_elsewhere(self) -> Alarm | None:
+        """The alarm of an empty node that has found its data in another place, or a volume that is not mounted."""
+        return next((alarm for alarm in self.alarms if alarm.code == "data_elsewhere"), None)
+
+    def has_alarm(self, *codes: str) -> bool:
+        """Return whether the node reports one of these alarms."""
+        return any(alarm.code in codes for alarm in self.alarms)
 
     @property
     def is_superseded(self) -> bool:
         """Whether another cluster has replaced the node's cluster."""
-        return any(alarm.code == "superseded" for alarm in self.alarms)
+        return self.has_alarm("superseded")
 
     @property
     def takes_no_part(self) -> bool:
@@ -290,17 +307,33 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def is_damaged(self) -> bool:
-        """Whether the node has found damage in its store, and so sends its data to no other node."""
-        return any(alarm.code == "state_damaged" for alarm in self.alarms)
+        """Whether the node has found damage in its store or cannot read it, and so sends its data to no other node."""
+        return self.has_alarm("state_damaged", "state_unreadable")
+
+    @property
+    def data_fault(self) -> str:
+        """The word for data that is not intact. A failed read proves no damage."""
+        return "unreadable" if self.has_alarm("state_unreadable") else "damaged"
+
+    def is_before(self, minor: int) -> bool:
+        """Return whether the node runs a release before 0.`minor`."""
+        return self.version.startswith(tuple(f"0.{earlier}." for earlier in range(1, minor)))
+
+    @property
+    def can_discard(self) -> bool:
+        """Whether the node's version can delete retired data before the node has caught up."""
+        return not self.is_before(5)
 
     @property
     def cannot_start(self) -> bool:
         """Whether the last start of the node's engine failed because its files are damaged."""
-        return any(alarm.code == "cannot_start" for alarm in self.alarms)
+        return self.has_alarm("cannot_start")
 
     @property
     def fitness(self) -> int:
         """How well the node could lead, in the order of the engine's `Fitness`: a lower number is better."""
+        if self.has_alarm("disk_stalled"):
+            return 5
         return 3 if self.out_of_service else 2 if self.is_damaged else int(not self.runtime_config.enable_elect)
 
     @property
@@ -385,6 +418,30 @@ class DigestReply(msgspec.Struct, frozen=True):
         return self.program == other.program or not (self.program and other.program)
 
 
+class PeerError(msgspec.Struct, frozen=True):
+    code: str = ""
+
+
+class PeerAnswer(msgspec.Struct, frozen=True):
+    error: PeerError | None = None
+
+
+class Peers(msgspec.Struct, frozen=True):
+    """What a node has heard when it asked every member at the member's raft address."""
+
+    members: dict[int, PeerAnswer]
+
+    @property
+    def unreached(self) -> set[int]:
+        return {node for node, one in self.members.items() if one.error and one.error.code in {"unreachable", "timed_out"}}
+
+
+class LogCheck(msgspec.Struct, frozen=True):
+    """What is wrong with the log on a node's disk. The list is empty if the log is intact."""
+
+    problems: list[str]
+
+
 class WipeReply(msgspec.Struct, frozen=True):
     retired_to: str
 
@@ -418,7 +475,6 @@ class AuditLines(msgspec.Struct, frozen=True):
 class WriteReply(msgspec.Struct, frozen=True):
     log_id: LogId | None = None
     revision: int = 0
-    duplicate: bool = False
 
 
 class Value(msgspec.Struct, frozen=True):
@@ -489,7 +545,6 @@ class Problem(Hinted, frozen=True, kw_only=True):
     leader: ProblemLeader | None = None
     rule_ids: tuple[str, ...] = ()
     measured: dict[str, object] = msgspec.field(default_factory=dict)
-    revision: int | None = None
 
     def __post_init__(self) -> None:
         if self.hint_steps is None:

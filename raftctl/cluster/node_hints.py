@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftctl.advice import Advice, Command, EngineCommand, OtherCommand, Step
+from raftctl.advice import Advice, Command, EngineCommand, Step, Words
 from raftctl.cluster.released_hints import steps_in
-from raftctl.command_table import COMMANDS
+from raftctl.command_table import COMMANDS, PREFERRED
 
 
 class HintStep(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ class Hinted(msgspec.Struct, frozen=True, kw_only=True):
 def _command(words: Sequence[str]) -> Command:
     """Return the command of an argument list in which the options come last."""
     if words[0] not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
-        return OtherCommand("", *words)
+        return Words("", *words)
     end = 3 if " ".join(words[1:3]) in COMMANDS else 2
     values: dict[str, list[object]] = {"": []}
     name = ""
@@ -49,6 +49,7 @@ def _command(words: Sequence[str]) -> Command:
         else:
             values[name].append(int(word) if word.isascii() and word.isdecimal() and word[0] != "0" else word)
     kind = Command if words[0] == Command.program else EngineCommand
-    return kind(" ".join(words[1:end]), *values.pop("")).with_options(
+    path = " ".join(words[1:end])
+    return kind(PREFERRED.get(path, path), *values.pop("")).with_options(
         **{name: given or True for name, given in values.items()}
     )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 from raftctl.advice import see
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.node_number import is_host, node_number
 from raftctl.errors import usage
 from raftctl.text import node_list, printable
 
@@ -20,8 +22,23 @@ def host_of(observed: Observation, node: NodeReport) -> str:
     return place[0] if place is not None else ""
 
 
+def host_of_member(observed: Observation, node: int) -> str:
+    """Return the host of a node, or an empty string if the node is unknown."""
+    report = observed.report(node)
+    return host_of(observed, report) if report is not None else ""
+
+
 def is_loopback(host: str) -> bool:
     return host in {"localhost", "::1"} or re.fullmatch(r"127\.[0-9.]+", host) is not None
+
+
+def parse_node(typed: str, observe: Callable[[], Observation]) -> int:
+    """Return the id of a node that was typed as an id or a host. `observe` is called only for a host.
+
+    Raises:
+        CtlError: `usage` if the text does not identify one node.
+    """
+    return node_at(typed, observe()) if is_host(typed) else node_number(typed)
 
 
 def node_at(typed: str, observed: Observation) -> int:

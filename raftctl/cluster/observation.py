@@ -27,6 +27,7 @@ from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
 from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.text import human_ms
 
 ALL_NODES: Final[Container[int]] = range(1 << 64)
 """Contains every node id, and 0 for an endpoint without a known id.
@@ -55,6 +56,7 @@ class Absence(enum.StrEnum):
     FENCED = "is fenced"
     UNREACHED = "is not reachable from the leader"
     RECOVERING = "is recovering"
+    STALLED = "is stalled"
 
 
 class NodeError(msgspec.Struct, frozen=True):
@@ -111,6 +113,10 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         if self.error is None:
             return "does not answer"
         return self.error.detail if self.is_misplaced else f"does not answer: {self.error.detail}"
+
+    @property
+    def why_no_status(self) -> str:
+        return self.error.detail if self.error is not None else "no answer"
 
 
 class Quorum(msgspec.Struct, frozen=True):
@@ -181,8 +187,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def cluster(self) -> str:
-        view = self.view
-        return view.cluster if view is not None else ""
+        return self.view.cluster if self.view is not None else ""
 
     @property
     def lasting_id(self) -> str:
@@ -202,6 +207,15 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return None
         followed = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
         return leader if all(status.leader == leader.node_id for status in followed) else None
+
+    @property
+    def leader_id(self) -> int | None:
+        return self.leader.node_id if self.leader is not None else None
+
+    @property
+    def targets(self) -> Mapping[int, Replication]:
+        """The leader's replication to each other member. Empty if there is no leader."""
+        return (self.leader.replication or {}) if self.leader is not None else {}
 
     @property
     def _silent_leader(self) -> int | None:
@@ -241,8 +255,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def membership(self) -> Membership:
-        view = self.view
-        return view.membership if view is not None else Membership()
+        return self.view.membership if self.view is not None else Membership()
 
     @property
     def term(self) -> int:
@@ -273,12 +286,40 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         is_recent = (
             target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= (leader.election_timeout_max_ms or 0) / 2
         )
-        return is_recent and not self.is_etcd
+        return is_recent and not self.is_etcd and not self.stall(node_id)
 
     def without(self, node_id: int) -> Observation:
         """Return the poll as if a node had not answered."""
         nodes = (msgspec.structs.replace(one, status=None) if one.node_id == node_id else one for one in self.nodes)
         return Observation(nodes=tuple(nodes), is_etcd=self.is_etcd, balancers=self.balancers)
+
+    def with_leader(self, **fields: object) -> Observation:
+        """Return the poll as if the leader had reported these fields."""
+        replace = msgspec.structs.replace
+        nodes = (
+            replace(one, status=replace(one.status, **fields)) if one.status and one.status is self.leader else one
+            for one in self.nodes
+        )
+        return replace(self, nodes=tuple(nodes))
+
+    def stall(self, node_id: int) -> str:
+        """Return why a member makes no progress, as the text that follows its name, or an empty string.
+
+        A new leader measures from zero, so a follower that reports a stalled disk is stalled as soon as an
+        entry waits for it. The alarm alone is not enough: the file that hangs may be one that no write needs.
+        """
+        leader, own = self.leader, self.status(node_id)
+        says_so = own is not None and own is not leader and own.has_alarm("disk_stalled")
+        if leader is None or not (node_id in leader.stalled_members or (says_so and leader.waiting_ms.get(node_id))):
+            return ""
+        if node_id == leader.node_id and leader.out_of_service:
+            return "is out of service"
+        return f"has kept an entry waiting for {human_ms(leader.waiting_ms.get(node_id))}"
+
+    @property
+    def has_stalled_leader(self) -> bool:
+        """Whether the leader answers no write, however many voters are up."""
+        return self.leader is not None and bool(self.stall(self.leader.node_id))
 
     def leads(self, node_id: int) -> bool:
         return self.leader is not None and self.leader.node_id == node_id
@@ -311,14 +352,15 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         # The membership names two incarnations while the second replaces the first.
         if incarnations and status.incarnation != incarnations[0]:
             return Absence.NOT_ADMITTED
+        stalled = Absence.STALLED if self.stall(node_id) else None
         if self.leads(node_id):
-            return None
+            return stalled
         target = self.replication(node_id)
         if status.takes_no_part or (target is not None and target.state == Flow.REVERTED):
             return Absence.FENCED
         if target is not None and target.state == Flow.UNREACHABLE:
             return Absence.UNREACHED
-        return Absence.RECOVERING if status.recovering is not None else None
+        return Absence.RECOVERING if status.recovering is not None else stalled
 
     @property
     def absences(self) -> dict[int, Absence]:
@@ -392,8 +434,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def replication(self, node_id: int) -> Replication | None:
         """The leader's view of a node."""
-        leader = self.leader
-        return (leader.replication or {}).get(node_id) if leader is not None else None
+        return self.targets.get(node_id)
 
     def has_caught_up(self, node_id: int, lag_max: float) -> bool:
         """Return whether the node receives entries and lags by at most `lag_max`. The leader always counts as caught up."""
@@ -401,6 +442,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return True
         replication = self.replication(node_id)
         return replication is not None and replication.state == Flow.REPLICATE and replication.lag <= lag_max
+
+    def why_behind(self, node_id: int, lag_max: float) -> str:
+        """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
+        if self.has_caught_up(node_id, lag_max):
+            return f"node {node_id} {stall}" if (stall := self.stall(node_id)) else ""
+        target = self.replication(node_id)
+        return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Return values that grow while a node catches up. The node is stuck if none of the values grows."""

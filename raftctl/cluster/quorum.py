@@ -12,7 +12,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from raftctl.cluster.majority import in_every_majority, majority
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import BEFORE_LOG, LogId, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.text import node_list
@@ -75,10 +75,7 @@ def next_to_fail(observed: Observation, *, voters: Ids | None = None, without: I
     """
     chosen = observed.membership.voters if voters is None else voters
     up = [node for node in sorted(chosen) if node not in without and observed.is_up(node)]
-    leader = observed.leader
-    if leader is not None and leader.node_id in up:
-        return leader.node_id
-    return up[0] if up else None
+    return observed.leader_id if observed.leader_id in up else next(iter(up), None)
 
 
 def candidates(observed: Observation, *, voters: Ids | None = None, without: Ids = ()) -> list[Candidate]:
@@ -133,12 +130,5 @@ def holders(observed: Observation, *, without: Ids = ()) -> tuple[int, list[int]
     if leader is None:
         return 0, []
     committed = index_of(leader.committed)
-    have = [leader.node_id] + [
-        node for node, target in (leader.replication or {}).items() if index_of(target.matching) >= committed
-    ]
+    have = [leader.node_id] + [node for node, target in observed.targets.items() if index_of(target.matching) >= committed]
     return committed, sorted(node for node in have if node in observed.membership.voters and node not in without)
-
-
-def holders_needed(observed: Observation) -> int:
-    """Return how many voters must hold an entry so that every quorum includes a holder: n - q + 1."""
-    return in_every_majority(len(observed.membership.voters))

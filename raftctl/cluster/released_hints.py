@@ -35,3 +35,8 @@ def split_detail(detail: str, hint: str) -> tuple[str, str]:
     """Return the detail and the hint of an error. The detail of a storage error ends with a more specific hint."""
     bare, _, remedy = detail.partition("; hint: ")
     return bare, remedy or hint
+
+
+def blames_difference(detail: str) -> bool:
+    """Return whether the alarm `state_damaged` of a node of 0.4.0 rests on a comparison of digests."""
+    return ": its state after entry " in detail

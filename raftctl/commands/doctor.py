@@ -13,7 +13,7 @@ import msgspec
 import typer
 
 from raft_engine.common.certificates import utc
-from raft_engine.common.tls import read_credentials
+from raft_engine.common.tls import read_credentials, why_exposed
 from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
@@ -28,7 +28,6 @@ from raftctl.checks.doctor_settings_rules import admitted_by_name
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
-from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
@@ -42,7 +41,7 @@ from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
 from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.deadline import poll
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.past_runs import open_runs
@@ -72,7 +71,7 @@ def doctor(
     """Find problems, and print the command that fixes each.
 
     Exit codes: 0 no problems, 4 no node answers, 10 problems, 11 no quorum. With --fix, the exit code
-    describes the cluster after the last fix.
+    describes the cluster after the last fix, and is never 0 if a fix failed.
     """
     interval_s = parse_duration(rebuild_interval, "--rebuild-interval", may_be_zero=True)
     if fix and (all_contexts or session.flags.override):
@@ -80,11 +79,12 @@ def doctor(
     if all_contexts:
         show_all(session, _judge, timeout="5s")
         return
-    healing = heal(session, lambda twice: _gather(session, twice=twice), interval_s) if fix else None
+    session.flags = session.flags.but(rebuild_interval_s=interval_s)
+    healing = heal(session, lambda twice: _gather(session, twice=twice)) if fix else None
     facts = _gather(session) if healing is None else healing.facts
     report = examine(facts)
     data: dict[str, Any] = _data(facts, report) | (
-        {} if healing is None else {"fixes": healing.fixes, "stopped": healing.stopped}
+        {} if healing is None else {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
     )
     session.output.show(
         "diagnosis",
@@ -93,7 +93,8 @@ def doctor(
         items=data["findings"],
         names=list(dict.fromkeys(one.rule for one in report.found)),
     )
-    session.exit_code = exit_code(facts, report)
+    has_failed = healing is not None and any(one.exit_code for one in healing.fixes)
+    session.exit_code = exit_code(facts, report) or (ExitCode.DEGRADED if has_failed else ExitCode.DONE)
 
 
 def diagnosis(session: Session) -> dict[str, Any]:
@@ -126,7 +127,6 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
-    path, mode = _token_file(session)
     again = _second_poll(session) if twice else None
     now = before if again is None else again
     settings = _settings(session, now)
@@ -144,8 +144,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         endpoints=session.settings.endpoints,
         are_endpoints_typed=not session.settings.endpoints_are_of_context,
         clocks={node: Clock(*ahead_s) for node, ahead_s in clocks.items()},
-        token_path=path,
-        token_mode=mode,
+        exposed_token=_exposed_token(session.settings.token_file),
         ending_certificates=_ending_certificates(session, now),
         authorities=_authorities(session),
         certificate_folder=folder_of(session.settings.cacert),
@@ -159,6 +158,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=run,
         lock_left_s=lock.left_s if lock is not None else None,
+        broken_links=_broken_links(session, now) if again is not None else (),
         backup_problem=_backup_problem(session, now),
         settings=settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
@@ -167,6 +167,18 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         latest_certificates=_latest_certificates(session, now) if tokens is not None else {},
         revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
     )
+
+
+def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int]]:
+    """Return the links between voters that fail twice, because a busy machine may miss one reply."""
+    voters = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
+    # Version 0.1 asks its peers at their management addresses, which proves nothing about elections.
+    old = {status.node_id for status in observed.statuses if status.version.startswith("0.1.")}
+    links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old}
+    for _ in range(2):
+        unreached = session.client.unreached_peers(sorted({source for source, _ in links}))
+        links = {(source, target) for source, target in links if target in unreached.get(source, ())}
+    return links
 
 
 def _latest_certificates(session: Session, observed: Observation) -> dict[int, tuple[str, Path]]:
@@ -224,7 +236,7 @@ def _has_tokens_file(session: Session, nodes: Sequence[int], lines: Sequence[Tok
 
 def _backup_problem(session: Session, observed: Observation) -> str:
     """Return why the last backup is too old for the context, or of unknown age."""
-    if observed.leader is None or not observed.quorum.reached:
+    if observed.leader is None or observed.has_stalled_leader or not observed.quorum.reached:
         return ""  # without a leader and a quorum, no backup could be saved anyway
     try:
         record = backup_save.read_record(session)
@@ -252,21 +264,15 @@ def _second_poll(session: Session) -> Observation | None:
     return None
 
 
-def _token_file(session: Session) -> tuple[str, int | None]:
-    path = session.settings.token_file
-    if path is None:
-        return "", None
+def _exposed_token(path: Path | None) -> Path | None:
     try:
-        return str(path), path.stat().st_mode
+        return path if path is not None and why_exposed(path) else None
     except OSError:
-        return str(path), None
+        return None
 
 
 def _ending_certificates(session: Session, observed: Observation) -> Sequence[tuple[str, Path, float]]:
-    settings = session.settings
-    if not settings.always_tls:
-        return ()
-    return ending(Tls(settings.cacert, settings.cert, settings.key), lasting_authorities(observed))
+    return ending(session.tls_files, lasting_authorities(observed)) if session.settings.always_tls else ()
 
 
 def _authorities(session: Session) -> Sequence[Certificate]:

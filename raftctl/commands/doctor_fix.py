@@ -5,30 +5,31 @@ automatic as if the command had been typed, and diagnose again. So each fix has 
 confirmation, the lock and the journal of its command. This module adds only the reasons to stop, which
 concern the cluster as a whole or the cluster's past.
 
-Source: docs/self-healing.md.
+Source: docs/rejoin.md.
 """
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
 
+from raft_engine.common.programs import ENCODING_CAUSE, hashes_own_snapshot
+from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
-from raftctl.cluster.majority import majority
+from raftctl.checks.recovery_advice import has_lost_vote, has_quorum_without
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.released_hints import blames_difference
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
-from raftctl.runbook.lock import ClusterClock
-from raftctl.runbook.past_runs import read_past_runs
+from raftctl.runbook.past_runs import why_too_soon
 from raftctl.session import Session
-from raftctl.text import human_seconds, printable
+from raftctl.text import printable
 
 _SETTLE_S: Final = 10.0
 """How long to wait after a fix, until the leader reaches the node again and the node's alarms end."""
@@ -42,6 +43,7 @@ class Fix(msgspec.Struct, kw_only=True):
         exit_code: The exit code of the command; None in a dry run.
         error: The message of the command's error.
         run: The id of the run, if the command is a runbook.
+        changed: False if the command failed before it sent a change.
     """
 
     rule: str
@@ -51,6 +53,7 @@ class Fix(msgspec.Struct, kw_only=True):
     exit_code: int | None = None
     error: str | None = None
     run: str | None = None
+    changed: bool = True
 
 
 class Healing(NamedTuple):
@@ -61,14 +64,18 @@ class Healing(NamedTuple):
     fixes: list[Fix]
     stopped: list[str]
 
+    @property
+    def changed(self) -> bool:
+        """Whether a fix has changed something, or would in a dry run."""
+        return any(fix.changed for fix in self.fixes)
 
-def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interval_s: float) -> Healing:
+
+def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
 
     Args:
         gather: Examines the cluster. The argument says whether to poll twice. Only rules without an automatic
             fix need two polls.
-        rebuild_interval_s: A node that needed a rebuild more recently is left to a person.
 
     Raises:
         CtlError: The operator has interrupted a fix.
@@ -83,7 +90,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interv
         problems = {(one.rule, one.node) for one in report.found if one.severity is not Severity.INFO}
         known = problems if known is None else known
         stopped: list[str] = []
-        due = _due(session, facts.now, report, fixes, rebuild_interval_s, stopped)
+        due = _due(session, facts.now, report, fixes, stopped)
         if session.flags.dry_run:
             fixes += due
         elif (fix := next(due, None)) is not None:
@@ -99,9 +106,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interv
             return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
 
 
-def _due(
-    session: Session, observed: Observation, report: Report, done: list[Fix], interval_s: float, stopped: list[str]
-) -> Iterator[Fix]:
+def _due(session: Session, observed: Observation, report: Report, done: list[Fix], stopped: list[str]) -> Iterator[Fix]:
     """Yield the fixes that may run now, the worst finding first. Add to `stopped` why the other fixes may not run."""
     candidates: dict[Command, Diagnosis] = {}
     for one in report.found:
@@ -119,13 +124,13 @@ def _due(
         stopped.append("the cluster has no quorum, and restoring it is never automatic")
     elif not stopped:
         for command, one in candidates.items():
-            if why := _why_no_rebuild(session, observed, command, interval_s):
+            if why := _why_no_rebuild(session, observed, command):
                 stopped.append(why)
             else:
                 yield Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command)
 
 
-def _why_no_rebuild(session: Session, observed: Observation, command: Command, interval_s: float) -> str:
+def _why_no_rebuild(session: Session, observed: Observation, command: Command) -> str:
     """Return why a command that rebuilds a node is left to a person.
 
     The text is empty if the command may run, or if the command rebuilds no node.
@@ -134,20 +139,21 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command, i
     if not isinstance(node, int):
         return ""
     driver = session.settings.node(node).driver
-    if not command.options.get("blank") and (driver == "manual" or (observed.is_etcd and driver in {"http", "kubeadm"})):
+    needs_driver = observed.is_etcd or not has_lost_vote(observed, node)
+    if needs_driver and (driver == "manual" or (observed.is_etcd and driver in {"http", "kubeadm"})):
         return f"the driver of node {node} cannot work without an operator"
-    others = [status for other in observed.up_without(node) if (status := observed.status(other)) and not status.is_damaged]
-    differ = any(alarm.code == "state_differs" for status in observed.statuses for alarm in status.alarms)
-    if differ or len(others) < majority(len(observed.membership.voters)):
-        return f"node {node} is not rebuilt, because it is not certain that a majority of the voters has equal data"
-    try:
-        rebuilds = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
-    except CtlError as error:
-        return f"it is unknown when node {node} was last rebuilt: {error.message}"
-    if rebuilds and ClusterClock(session.client).now() - rebuilds[-1].at < dt.timedelta(seconds=interval_s):
-        within = human_seconds(interval_s)
-        return f"node {node} was rebuilt less than {within} ago by {rebuilds[-1]}, so check its disk and memory first"
-    return ""
+    if not has_quorum_without(observed, node):
+        return f"node {node} is not rebuilt, because the other voters are too few to accept writes meanwhile"
+    own = observed.status(node)
+    if own and not (own.kv and own.kv.file_bytes) and any(blames_difference(alarm.detail) for alarm in own.alarms):
+        # A node of 0.4.0 reports different bytes in an application's snapshot as damage. The store
+        # on disk is no application, and its digest may take minutes.
+        reply = session.client.digests([node], None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))[node]
+        if isinstance(reply, CtlError):
+            return f"it is unknown whether the difference on node {node} is damage: {reply.message}"
+        if hashes_own_snapshot(reply.program):
+            return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
+    return why_too_soon(session, observed, node)
 
 
 def _carry_out(session: Session, fix: Fix) -> None:
@@ -162,7 +168,7 @@ def _carry_out(session: Session, fix: Fix) -> None:
     if error is not None:
         if error.exit_code is ExitCode.INTERRUPTED:
             raise error
-        fix.error = error.message
+        fix.error, fix.changed = error.message, nested.output.acted
         if session.output.for_people:
             nested.show_error(error)
     session.output.note("")

@@ -124,8 +124,7 @@ def health(
     if all_contexts:
         _show_all(session, is_alone=not wait)
         return
-    observed = session.client.observe()
-    verdict = health_of(observed, *_backup_check(session, observed))
+    observed, verdict = _judge(session)
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
         seen = session.client.observe()
         if any(node.is_unknown for node in seen.nodes):
@@ -162,12 +161,12 @@ def _show_all(session: Session, *, is_alone: bool) -> None:
         raise usage(
             "--all-contexts cannot be combined with --watch or --wait", "to repeat the command, run it under watch(1)"
         )
+    show_all(session, _judge)
 
-    def judge(of_context: Session) -> tuple[Observation, Health]:
-        observed = of_context.client.observe()
-        return observed, health_of(observed, *_backup_check(of_context, observed))
 
-    show_all(session, judge)
+def _judge(session: Session) -> tuple[Observation, Health]:
+    observed = session.client.observe()
+    return observed, health_of(observed, *_backup_check(session, observed))
 
 
 def _backup_check(session: Session, observed: Observation) -> list[Check]:

@@ -13,7 +13,7 @@ from raftctl.checks.limits import tolerates
 from raftctl.checks.runs import command_of, is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.node_hosts import host_of, is_loopback
-from raftctl.cluster.observation import NodeReport, Observation, Quorum
+from raftctl.cluster.observation import Absence, NodeReport, Observation, Quorum
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import replication_state
 from raftctl.output.render import Part
@@ -110,12 +110,11 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     target = observed.replication(node.node_id) if node.node_id is not None else None
     permission = _permission(observed, target)
     if status is None:
-        why = node.error.detail if node.error is not None else "no answer"
-        why = f"{node.management} {why}" if node.is_misplaced else why
+        why = f"{node.management} {node.why_no_status}" if node.is_misplaced else node.why_no_status
         return ", ".join(filter(None, [permission, why])), Tone.BAD
     if status.fatal is not None:
         return f"failed: {status.fatal}", Tone.BAD
-    notes: list[str] = []
+    notes = [observed.stall(status.node_id)] if observed.absence(status.node_id) is Absence.STALLED else []
     if not status.is_started:
         notes.append(f"{status.bootstrap_state}: not in a cluster yet")
     if status.recovering is not None:
@@ -194,6 +193,8 @@ def condition(observed: Observation) -> str:
     if not quorum.voters:
         return f"{who}, not initialised"
     up = f"{quorum.reachable} of {quorum.voters} voters up"
+    if observed.has_stalled_leader:
+        return f"{who}, but ANSWERS NO WRITE; {up}"
     if doubt := observed.doubt_of_lost_quorum:
         return f"{up}, {quorum.needed} needed; {doubt}"
     return f"{who}; {up}, {_tolerance(quorum)}"
@@ -236,12 +237,11 @@ def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Pa
 def cluster_data(observed: Observation) -> dict[str, Any]:
     """Return the JSON data, with the complete status document of each node."""
     quorum = observed.quorum
-    leader = observed.leader
     view = observed.view
     return {
         "cluster": observed.cluster or None,
         "cluster_id": view.cluster_id if view is not None else None,
-        "leader": leader.node_id if leader is not None else None,
+        "leader": observed.leader_id,
         "term": observed.term,
         "voters": quorum.voters,
         "quorum": quorum.needed,

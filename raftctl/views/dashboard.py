@@ -56,12 +56,11 @@ def lines(
     """Return at most `height` lines of at most `width` characters. `runs` has the lines that `status` prints
     about runbooks.
     """
-    title = f"{_title(sample)}  [{sample.condition}]"
+    title = f"{sample.cluster or 'no node answers'}: {_leader(sample)}  [{sample.condition}]"
+    if len(title) + len(_QUIT) + 2 <= width:
+        title += _QUIT.rjust(width - len(title))
     shown: list[Line] = [
-        (
-            title + _QUIT.rjust(width - len(title)) if len(title) + len(_QUIT) + 2 <= width else title,
-            condition_tone(sample.condition),
-        ),
+        (title, condition_tone(sample.condition)),
         (_quorum(sample), Tone.PLAIN),
         *((part, Tone.WARN) for text in runs for part in folded(text, width, "  ").split("\n")),
         (_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN),
@@ -73,10 +72,6 @@ def lines(
         shown += [("", Tone.PLAIN), ("Events:", Tone.STRONG)]
         shown += [(f"  {text}", Tone.PLAIN) for text in list(happened)[-room:]]
     return [(printable(text)[:width], tone) for text, tone in shown[:height]]
-
-
-def _title(sample: Sample) -> str:
-    return f"{sample.cluster or 'no node answers'}: {_leader(sample)}"
 
 
 def _leader(sample: Sample) -> str:

@@ -58,6 +58,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     undo: Advice
     rules: Sequence[Finding]
     refused: bool
+    changed: bool
 
 
 _ANSWERED = {

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from raftctl.advice import Advice, Command, EngineCommand, Labelled
+from raft_engine.common.deployment import SHIPPED, Deployment
+from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_USER
+from raftctl.advice import DIR, Advice, Command, EngineCommand, Labelled
 from raftctl.checks.recovery import Choice, Report
 from raftctl.cluster.majority import majority
+from raftctl.cluster.models import Address
+from raftctl.cluster.sites import Site
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import node_list
@@ -34,18 +38,37 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     lines += [*_kept(choice), *([damaged] if choice.chosen.leaves_keys_out else []), *_missing(choice), ""]
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
-    others = [report.node_id for report in choice.survivors if report is not choice.chosen]
+    others = [report for report in choice.survivors if report is not choice.chosen]
     served = next(filter(None, (report.served_class for report in (choice.chosen, *choice.survivors))), None)
     command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served)
+    reports = [choice.chosen, *others]
+    starts = Advice(*(_site(choice, report).service("start") for report in reports))
+    install = Command("cluster apply", package=DIR) if starts else None
     return [
         *lines,
         f"The plan is in {written}. Next:",
-        Labelled("  1. ", Advice(f"on the machine of node {choice.chosen.node_id}", command)),
-        *(f"     then the same on the machine of node {node}" for node in others),
-        "  2. start these nodes",
-        "  3. start an empty node in place of each lost one",
+        Labelled("  1. ", Advice(*(_to_follow(choice, report, command, written) for report in reports))),
+        Labelled("  2. ", Advice("start these nodes", starts)),
+        Labelled("  3. ", Advice("start an empty node in place of each lost one", install)),
         Labelled("  4. ", Command("recover finish", written, add=_to_add(choice))),
     ]
+
+
+def _site(choice: Choice, report: Report) -> Site:
+    """Return the site of a survivor. Before 0.5.0, only the directory in a report shows that the node is a service."""
+    by_path = SHIPPED if report.path in {SERVICE_DATA, "/etc/raft/data"} else Deployment()
+    return Site(report.deployment or by_path, choice.configuration.nodes.get(report.node_id, Address()))
+
+
+def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
+    """Return how a survivor carries out the plan. The user of a service cannot read the operator's files."""
+    site, node = _site(choice, report), f"node {report.node_id}"
+    if not site.deployment.is_service:
+        return Advice(f"on the machine of {node}", site.fit(command))
+    if report.deployment is not None:
+        return Advice(node, site.fit(command.with_options(plan="-").reading(plan)))
+    copy = site.typed(["sudo", "install", "-o", SERVICE_USER, "/dev/stdin", "/run/raft-plan.json"]).reading(plan)
+    return Advice(node, copy, "then", site.fit(command.with_options(plan="/run/raft-plan.json")))
 
 
 def _to_add(choice: Choice) -> list[str]:
@@ -83,11 +106,10 @@ def _kept(choice: Choice) -> list[Part]:
     if last <= sure:
         return [f"Kept      everything up to entry {last}"]
     unsure = f"entry {last}" if last == sure + 1 else f"entries {sure + 1} to {last}"
+    read = EngineCommand("inspect", choice.chosen.path, entries=f"{sure + 1}..{last}")
     return [
         f"Kept      everything up to entry {last}; {unsure} may never have been acknowledged",
-        Labelled(
-            " " * 10, Advice("to read them", EngineCommand("inspect", choice.chosen.path, entries=f"{sure + 1}..{last}"))
-        ),
+        Labelled(" " * 10, Advice("to read them", _site(choice, choice.chosen).fit(read))),
     ]
 
 

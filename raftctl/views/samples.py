@@ -71,7 +71,7 @@ class Sampler:
         committed = _committed(observed)
         rate = _rate(_committed(before) if before is not None else None, committed, passed_s)
         self.rates.append(max(0.0, rate or 0.0))
-        sampler = [self._gauge(observed, before, passed_s, number) for number in range(len(observed.nodes))]
+        nodes = [self._gauge(observed, before, passed_s, report) for report in observed.nodes]
         leader, quorum = observed.leader, observed.quorum
         self._last = (at_s, observed)
         return Sample(
@@ -85,12 +85,11 @@ class Sampler:
             committed=committed,
             committed_per_s=rate,
             last_quorum_acked_ms_ago=leader.last_quorum_acked_ms_ago if leader is not None else None,
-            nodes=sampler,
+            nodes=nodes,
             changes=list(changes(before, observed)) if before is not None else [],
         )
 
-    def _gauge(self, observed: Observation, before: Observation | None, passed_s: float, number: int) -> NodeSample:
-        report = observed.nodes[number]
+    def _gauge(self, observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
         status, node = report.status, report.node_id
         target = observed.replication(node) if node is not None else None
         lag = observed.lag(node) if node is not None and (target is None or target.is_measured) else None
@@ -107,7 +106,7 @@ class Sampler:
             applied_per_s=_rate(index_of(then.applied) if then is not None else None, applied, passed_s),
             lag=lag,
             last_ack_ms_ago=target.last_ack_ms_ago if target is not None else None,
-            note=_note(observed, observed.nodes[number]),
+            note=_note(observed, report),
         )
 
 

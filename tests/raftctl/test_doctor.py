@@ -69,7 +69,7 @@ CASES = {
     ),
     "armed": (
         lambda c: c.target(3).update(revert_armed=True, revert_armed_ms_left=9000),
-        "allow-next-revert --to 3 --no-allow",
+        "trigger allow-next-revert --to 3 --no-allow",
     ),
     "recovering": (lambda c: c.nodes[3].update(recovering={"until": log_id(90), "reason": "wiped"}), "health --wait"),
     "engine": (lambda c: c.nodes[3].update(state="shutdown"), "raftctl member start 3"),
@@ -84,7 +84,7 @@ CASES = {
     ),
     "applying": (lambda c: c.nodes[2].update(committed=log_id(90_000)), "raftctl top"),
     "disk": (lambda c: c.nodes[2].update(free_bytes=10**8, kv={"keys": 1, "bytes": 10**8}), "purge-log --upto 50 --node 2"),
-    "life": (blank, "rejoin-node 3 --blank"),
+    "life": (blank, "rejoin-node 3"),
     "stale-leader": (two_leaders, "watch --node 3"),
     "config-settled": (joint, "finishes the change"),
     "answers": (lambda c: c.down.update({3: REFUSED}), "start its process"),
@@ -109,11 +109,11 @@ def test_each_problem_is_found_with_its_fix_and_exits_with_10(cluster, raftctl, 
 
 
 @pytest.mark.parametrize("is_local", [True, False])
-def test_a_stopped_node_of_dev_up_is_started_by_dev_up(cluster, raftctl, is_local):
+def test_a_stopped_node_of_dev_up_is_started_by_dev_start(cluster, raftctl, is_local):
     if is_local:
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
     cluster.down[3] = REFUSED
-    assert is_local is ("raftctl dev up" in advised(found(raftctl)["answers"], "fix"))
+    assert is_local is ("raftctl dev start 3" in advised(found(raftctl)["answers"], "fix"))
 
 
 @pytest.mark.parametrize("rule", sorted(HARMLESS))
@@ -124,6 +124,7 @@ def test_what_is_only_worth_knowing_exits_with_0(cluster, raftctl, rule):
     assert ("info", True) == (one["severity"], fix in one["fix"])
 
 
+@pytest.mark.slow
 def test_a_log_that_a_snapshot_covers_and_that_was_not_purged_is_reported(cluster, raftctl):
     cluster.nodes[2] |= {"snapshot": log_id(2_000_000), "last_log": log_id(2_000_000)}
     assert "purge-log --upto 2000000 --node 2" in found(raftctl, code=0)["snapshots"]["fix"]
@@ -146,7 +147,7 @@ def test_a_directory_that_was_taken_away_is_put_back_or_given_up(cluster, raftct
     cluster.nodes[3].update(state="shutdown", fatal="whatever it says", fatal_code="directory_gone")
     fix = found(raftctl, code=None)["engine"]["fix"]
     assert "restore the data directory of node 3" in fix
-    assert fix.endswith("raftctl rejoin-node 3 --blank")
+    assert fix.endswith("raftctl rejoin-node 3")
 
 
 def test_findings_are_folded_between_words_on_a_narrow_terminal_and_commands_are_whole(cluster, raftctl, monkeypatch):
@@ -158,7 +159,7 @@ def test_findings_are_folded_between_words_on_a_narrow_terminal_and_commands_are
     shown = raftctl("doctor", code=None).out
     assert words == shown.split()
     assert max(map(len, shown.splitlines())) <= 60
-    assert " raftctl rejoin-node 3 --blank\n" in shown
+    assert " raftctl rejoin-node 3\n" in shown
 
 
 def test_a_node_that_hangs_is_to_be_restarted(cluster, raftctl):
@@ -170,14 +171,14 @@ def test_a_node_that_hangs_is_to_be_restarted(cluster, raftctl):
 
 def test_a_voter_that_came_back_with_less_is_sent_to_begin_afresh(cluster, raftctl):
     cluster.target(3).update(state="reverted")
-    assert found(raftctl, code=None)["lag"]["fix"] == "raftctl rejoin-node 3 --blank"
+    assert found(raftctl, code=None)["lag"]["fix"] == "raftctl rejoin-node 3"
 
 
 def test_without_a_leader_the_node_that_could_win_is_named_and_it_exits_with_11(cluster, raftctl):
     cluster.lead(None)
     cluster.nodes[1]["last_log"] = log_id(90)
     one = found(raftctl, code=11)["leader"]
-    assert "raftctl elect --node 2" == one["fix"]
+    assert "raftctl trigger elect --node 2" == one["fix"]
 
 
 MOVED = {"raft": "127.0.0.1:9242", "management": "http://127.0.0.1:9102"}
@@ -259,7 +260,7 @@ def test_a_node_that_moved_reaches_the_others_itself(cluster, raftctl):
     cluster.lead(None)
     cluster.down[1] = REFUSED
     cluster.nodes[2]["advertised"] = MOVED
-    assert "raftctl elect --node 2" == found(raftctl, code=11)["leader"]["fix"]
+    assert "raftctl trigger elect --node 2" == found(raftctl, code=11)["leader"]["fix"]
 
 
 @pytest.mark.parametrize(("raft", "moved"), [("localhost:9202", False), ("127.0.0.9:9202", True), ("localhost:9242", True)])
@@ -303,7 +304,7 @@ def test_without_a_quorum_the_advice_is_to_put_lost_directories_back(cluster, ra
     for node in (2, 3):
         blank(cluster, node)
     findings = raftctl("doctor -o json", code=11).data["findings"]
-    assert not any("--blank" in one["fix"] or "start node" in one["fix"] for one in findings)
+    assert not any("rejoin-node" in one["fix"] or "start node" in one["fix"] for one in findings)
     (quorum,) = [one["fix"] for one in findings if one["rule"] == "quorum"]
     assert quorum.startswith("restore the data directory of node 2 or 3 as it was when the node stopped")
 
@@ -313,7 +314,7 @@ def test_a_directory_that_was_taken_away_is_not_given_up_without_a_quorum(cluste
     cluster.down[2] = REFUSED
     fixes = [one["fix"] for one in raftctl("doctor -o json", code=11).data["findings"]]
     assert any("restore the data directory of node 3" in fix for fix in fixes)
-    assert not any("--blank" in fix for fix in fixes)
+    assert not any("rejoin-node" in fix for fix in fixes)
 
 
 @pytest.mark.parametrize("more", [{"state": "shutdown", "fatal": "ENOSPC"}, {"snapshot": None}, {"purged": log_id(50)}])
@@ -321,6 +322,7 @@ def test_on_a_full_disk_no_purge_is_offered_that_would_be_refused(cluster, raftc
     cluster.nodes[2].update(free_bytes=10**6, **more)
     fix = found(raftctl)["disk"]["fix"]
     assert fix.startswith("free disk space")
+    assert "enlarge" in fix
     assert "purge-log" not in fix
 
 
@@ -340,7 +342,7 @@ def test_an_emptied_member_is_only_told_to_rejoin(cluster, raftctl):
     cluster.nodes[3]["alarms"] = [{"code": "not_added", "detail": "empty", "hint": "raftctl member add 3=a,b", "node": 3}]
     cluster.target(3).update(lag=100_000, matching=None, last_ack_ms_ago=None)
     rules = found(raftctl)
-    assert "rejoin-node 3 --blank" in rules["life"]["fix"]
+    assert "rejoin-node 3" in rules["life"]["fix"]
     assert not {"alarms", "lag"} & rules.keys()
 
 
@@ -417,7 +419,7 @@ def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, ra
     cluster.target(3).update(revert_armed=True)
     assert mentions(found(raftctl)["armed"]["fix"], "unless", "rejoin")
     cluster.nodes[3]["recovering"] = {"until": log_id(90), "reason": "wiped"}
-    assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
+    assert "afterwards: raftctl trigger allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
     run_id = unfinished_rejoin()
     resume, abort = f"raftctl runs resume {run_id}", f"raftctl runs abort {run_id}"
     assert advised(found(raftctl)["armed"], "fix") == [resume, abort]
@@ -566,3 +568,16 @@ def test_a_change_of_voters_is_not_advised_as_workable_without_a_quorum(cluster,
     cluster.down |= {2: REFUSED, 3: REFUSED}
     (odd,) = (one for one in raftctl("doctor -o json", code=11).data["findings"] if one["rule"] == "odd-voters")
     assert "would be refused now" in odd["fix"]
+
+
+def test_a_setting_that_forbids_elections_is_no_drain(cluster, raftctl):
+    cluster.nodes[3]["runtime_config"]["enable_elect"] = False
+    cluster.settings[3] = {"settings": {"raft.enable_elect": False}}
+    assert found(raftctl, code=0)["timers"]["fix_commands"] == [["raftctl", "rolling-restart", "--only", "3"]]
+
+
+def test_an_earlier_incarnation_is_not_told_to_join_as_a_new_member(cluster, raftctl):
+    for status in cluster.nodes.values():
+        status["membership"]["incarnations"] = {"3": ["f" * 32]}
+    cluster.nodes[3]["alarms"] = [{"code": "removed", "hint": "raftctl member add HOST", "node": 3}]
+    assert "member add" not in raftctl("doctor", code=10).out

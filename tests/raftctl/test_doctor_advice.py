@@ -386,6 +386,7 @@ def test_every_rule_has_a_case():
     } == CASES.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(("rule", "case"), EACH, ids=[f"{rule}: {case}" for rule, case in EACH])
 def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule, case):
@@ -408,6 +409,7 @@ def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule
 # -- details ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_context_that_names_a_node_that_was_replaced_is_corrected_by_the_command_that_is_named(cluster, raftctl):
     cluster.voters = [1, 2]
     cluster.lead(1)
@@ -454,6 +456,7 @@ def test_an_empty_node_may_replace_a_voter_that_is_gone(cluster, raftctl):
     assert "replace-node 3 --with 4=" in fix
 
 
+@pytest.mark.slow
 def test_a_node_that_was_drained_on_purpose_is_no_fault(cluster, raftctl):
     cluster.nodes[3]["runtime_config"]["enable_elect"] = False
     [finding] = raftctl("doctor -o json").data["findings"]
@@ -470,6 +473,7 @@ def test_the_status_of_a_member_is_not_hidden_by_a_node_with_its_id(cluster, raf
     assert "node_id = 3" in raftctl("rejoin-node 3 --blank --yes --confirm demo -o json", code=5).error["hint"]
 
 
+@pytest.mark.slow
 def test_a_copied_machine_that_is_no_member_s_gets_an_id_of_its_own(cluster, raftctl):
     cluster.starts_empty(4, node_id=2)
     endpoints = [word for node in (4, 1, 2, 3) for word in ("-e", url(node))]

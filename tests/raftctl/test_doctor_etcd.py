@@ -156,6 +156,7 @@ def ranges_of(store):
     return ask
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.lists(st.sampled_from(b"a/\0\xff"), min_size=1).map(bytes), st.binary(), max_size=80))
 def test_every_key_is_counted_once(store):
     whole = usage_of(ranges_of(store), 3600)
@@ -176,6 +177,7 @@ def test_resources_of_kubernetes_are_counted_and_estimated_when_time_is_short():
     assert [one.exact for one in estimated] == [False, False, True]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 100), st.text())
 def test_a_threshold_is_a_share_or_a_size(count, noise):
     assert Threshold.parse(f"{count}%") == (count / 100, 0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 
+import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
@@ -14,7 +15,7 @@ from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
 FIX = "doctor --fix --yes --confirm demo -o json"
-pytestmark = pytest.mark.usefixtures("clock")
+pytestmark = [pytest.mark.usefixtures("clock"), pytest.mark.slow]
 
 
 class Cluster(RejoinCluster):
@@ -31,8 +32,7 @@ CLUSTER = Cluster
 FAULTS = {
     "member start 3": lambda cluster: cluster._stop_raft(3, {}),
     "rejoin-node 3": lambda cluster: cluster.damage(3),
-    "rejoin-node 3 --blank": lambda cluster: cluster.lose(3),
-    "allow-next-revert --to 3 --no-allow": lambda cluster: cluster.target(3).update(revert_armed=True),
+    "trigger allow-next-revert --to 3 --no-allow": lambda cluster: cluster.target(3).update(revert_armed=True),
 }
 
 
@@ -50,9 +50,11 @@ def test_a_fault_is_listed_by_a_dry_run_and_then_fixed(cluster, raftctl, command
     assert cluster.state_of(3) == WELL
 
 
-def test_an_older_copy_is_rebuilt(cluster, raftctl):
-    cluster.target(3).update(state="reverted")
-    assert commands(raftctl(FIX)) == ["rejoin-node 3 --blank"]
+@pytest.mark.parametrize("fault", [lambda c: c.lose(3), lambda c: c.target(3).update(state="reverted")])
+def test_an_empty_directory_or_an_older_copy_is_rebuilt(cluster, raftctl, fault):
+    fault(cluster)
+    assert commands(raftctl("doctor --fix --dry-run -o json", code=10)) == ["rejoin-node 3"]
+    assert commands(raftctl(FIX)) == ["rejoin-node 3"]
 
 
 def test_a_healthy_cluster_is_left_alone(cluster, raftctl):
@@ -109,14 +111,29 @@ def test_a_drain_is_not_undone(cluster, raftctl):
     assert commands(raftctl(FIX)) == []
 
 
+@pytest.mark.parametrize(
+    ("program", "fixes"), [("Orders/0123456789ab", []), ("Orders/0123456789ab/digest", ["rejoin-node 3"])]
+)
+def test_a_difference_starts_a_rebuild_only_if_it_proves_damage(cluster, raftctl, program, fixes):
+    cluster.damage(3)
+    cluster.nodes[3]["alarms"][0]["detail"] = (
+        "node 3 is out of service: its state after entry 4 differs from that of nodes 1, 2"
+    )
+    reply = {"index": 101, "digest": "cd" * 32, "program": program}
+    cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=3)
+    assert commands(raftctl("doctor --fix --dry-run -o json", code=10)) == fixes
+
+
 def no_quorum(cluster, _raftctl):
     cluster._stop_raft(3, {})
     cluster.down[2] = REFUSED
 
 
-def no_equal_majority(cluster, _raftctl):
+def failed_before(cluster, raftctl):
     cluster.damage(3)
-    cluster.damage(2, "state_differs")
+    cluster.answers("/v1/node/start-raft", problem(500, "start_failed"))
+    raftctl(FIX, code=10)
+    cluster.damage(3)
 
 
 def rebuilt_before(cluster, raftctl):
@@ -134,7 +151,7 @@ def by_a_person(cluster, raftctl):
     ("prepare", "code", "why"),
     [
         (no_quorum, 11, "no quorum"),
-        (no_equal_majority, 10, "equal data"),
+        (failed_before, 10, "its disk"),
         (rebuilt_before, 10, "its disk"),
         (by_a_person, 10, "operator"),
     ],
@@ -151,6 +168,41 @@ def test_a_rebuild_of_two_days_ago_does_not_stop_it(cluster, raftctl):
     value, revision = cluster.keys[PAST_RUNS_KEY]
     cluster.keys[PAST_RUNS_KEY] = (json.dumps([json.loads(value)[0] | {"at": "2020-01-01T00:00:00Z"}]).encode(), revision)
     raftctl(FIX)
+
+
+@pytest.mark.parametrize(("is_damaged_again", "code"), [(True, 10), (False, 0)])
+def test_a_takeover_makes_no_second_attempt(cluster, raftctl, killer, is_damaged_again, code):
+    cluster.damage(3)
+    assert killer.kills(FIX, "before barrier#3")
+    killer.again()
+    shutil.rmtree(runs_path())
+    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")
+    if is_damaged_again:
+        cluster.damage(3)
+    raftctl(FIX, code=code)
+    assert cluster.wipes == 1
+
+
+def test_it_stops_if_the_leader_differs_without_an_alarm(cluster, raftctl):
+    cluster.damage(3)
+    cluster.answers("/v1/digest", httpx.Response(200, json={"index": 101, "digest": "cd" * 32}), method="GET", node=1)
+    assert ("source-agrees" in raftctl(FIX, code=10).data["stopped"][0], cluster.wipes) == (True, 0)
+
+
+def test_a_failed_fix_is_a_failure_even_if_its_finding_is_gone(cluster, raftctl):
+    cluster.damage(3)
+    cluster.answers("/v1/digest", httpx.Response(200, json={"index": 101, "digest": "cd" * 32}), method="GET", node=3)
+    assert [fix["exit_code"] for fix in raftctl(FIX, code=10).data["fixes"]] == [14]
+    raftctl("doctor")
+
+
+@pytest.mark.parametrize(("fault", "fails"), [("rejoin-node 3", False), ("rejoin-node 3", True), ("member start 3", True)])
+def test_a_drain_outlasts_a_fix(cluster, raftctl, fault, fails):
+    raftctl("drain 3 --yes")
+    FAULTS[fault](cluster)
+    cluster.answers("/v1/node/wipe", *[problem(409, "storage_failed")] * fails)
+    raftctl(FIX, code=10 * fails)
+    assert not cluster.nodes[3]["runtime_config"]["enable_elect"]
 
 
 def test_a_fix_that_fails_is_not_repeated(cluster, raftctl):

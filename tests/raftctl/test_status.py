@@ -151,6 +151,7 @@ def test_health_counts_only_nodes_that_are_reached_and_names_the_others(cluster,
     assert ("ok" == checks["replication"]["condition"]) is (measured == "at most 0 entries behind")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("state", "lag"), [("snapshot", "all"), ("probe", "-")])
 def test_a_node_without_a_known_entry_has_no_number_as_its_lag(cluster, raftctl, state, lag):
     """The first index of a recovered cluster is a very large number."""
@@ -307,12 +308,14 @@ def test_a_permission_is_shown_with_target_leader_term_and_what_is_left_of_it(cl
     assert "may rejoin once with less data for 1 m 30 s (allowed by node 1 in term 2)" in row
 
 
+@pytest.mark.slow
 def test_without_a_wait_no_duration_is_reported(cluster, raftctl, clock):
     cluster.down[3] = REFUSED
     assert raftctl("health --wait --timeout 0", code=10).err.endswith("(polled once: --timeout 0)\n")
     assert raftctl("health --wait --timeout 9s", code=10).err.endswith("healthy within 9 s\n")
 
 
+@pytest.mark.slow
 def test_member_list_is_nodes(cluster, raftctl):
     assert raftctl("member list").out == raftctl("nodes").out
 
@@ -325,6 +328,7 @@ def test_a_watch_ends_when_its_time_is_over(cluster, raftctl, monkeypatch):
     raftctl("status --watch --timeout 0", code=4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

@@ -15,13 +15,14 @@ from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherCommand, Placeholder
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.config.endpoint_url import is_loopback
 from raftctl.credentials.renewal import how_to_renew
-from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, node_list, printable
+from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list, printable
 
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
@@ -104,10 +105,10 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             rebuild = Advice("if that directory is lost", Command("rejoin-node", node.node_id))
             start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
             yield Diagnosis(
-                severity=Severity.WARN if node.is_unknown else Severity.BAD,
+                Severity.WARN if node.is_unknown else Severity.BAD,
+                node.error.detail,
+                start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint,
                 node=node.node_id,
-                evidence=node.error.detail,
-                fix=start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint,
             )
 
 
@@ -120,7 +121,7 @@ def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
             "if the cluster was restored on purpose, restart its clients, then accept the lower revision",
             Command("context use", facts.context or NAME),
         )
-        yield Diagnosis(severity=Severity.BAD, evidence=went_back(facts.now), fix=fix)
+        yield Diagnosis(Severity.BAD, went_back(facts.now), fix)
 
 
 def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -135,14 +136,14 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = f"is registered with the peer URL {peer.url}"
         if wanted and peer.url not in wanted.split(","):
             evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=printable(evidence), fix=fix)
+            yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
         elif not peer.is_open:
             is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
             evidence += ", which no other machine can reach" if is_wrong else ", which accepts no connection from here"
             severity, fix = (
                 (Severity.WARN, fix) if is_wrong else (Severity.INFO, fix.under("unless a firewall is the cause"))
             )
-            yield Diagnosis(severity=severity, node=status.node_id, evidence=printable(evidence), fix=fix)
+            yield Diagnosis(severity, printable(evidence), fix, node=status.node_id)
 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -151,20 +152,20 @@ def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
     if own and is_first and len(facts.now.membership.nodes) > 1:
         evidence = "if the member of this machine loses its data, its manifest starts an empty cluster of its own"
         fix = "add --initial-cluster-state=existing to the manifest (the kubelet then restarts the member)"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.now.leader is None and facts.now.statuses and not (facts.now.quorum.unknown or facts.now.doubt_of_lost_quorum):
         evidence, fix = no_leader(facts.now)
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.BAD, evidence, fix)
 
 
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from doctor_cluster_rules.RULES["quorum"](facts)
     if facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
         evidence = "no member answers (a member that was started without a quorum answers only once there is a quorum)"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=FROM_A_DATABASE)
+        yield Diagnosis(Severity.BAD, evidence, FROM_A_DATABASE)
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -177,7 +178,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
             }
             fix = fixes.get(alarm.code, alarm.advice)
             evidence = f"{alarm.code}: {alarm.detail}"
-            yield Diagnosis(severity=Severity.BAD, node=alarm.node, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.BAD, evidence, fix, node=alarm.node)
 
 
 def is_nearly_full(status: NodeStatus) -> bool:
@@ -192,11 +193,11 @@ def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         if etcd.quota_bytes and is_nearly_full(status):
             evidence = f"its database takes {human_bytes(etcd.size_bytes)} of the quota of {human_bytes(etcd.quota_bytes)}, at which writes stop"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_to_free_space(facts))
+            yield Diagnosis(Severity.WARN, evidence, _to_free_space(facts), node=status.node_id)
         if etcd.size_bytes >= FRAGMENTED_BYTES_MIN and etcd.in_use_bytes * 2 < etcd.size_bytes:
             evidence = f"uses only {human_bytes(etcd.in_use_bytes)} of its database file of {human_bytes(etcd.size_bytes)}"
             fix = Advice(Command("defragment", node=status.node_id), "the member answers no requests meanwhile")
-            yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
 
 
 def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -220,9 +221,7 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
     voters = facts.now.membership.voters
     for node, evidence in apart.items():  # rejoin-node compares the hashes of the other members before it acts
         odd = node if len(apart) == 1 else leader.node_id if leader and len(apart) == len(voters) - 1 else None
-        yield Diagnosis(
-            severity=Severity.BAD, node=node, evidence=evidence, fix=_to_rebuild(odd if len(voters) > 2 else None)
-        )
+        yield Diagnosis(Severity.BAD, evidence, _to_rebuild(odd if len(voters) > 2 else None), node=node)
 
 
 def _revisions_apart(one: NodeStatus | None, other: NodeStatus | None) -> int:
@@ -235,14 +234,14 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     found = {status.node_id: _version(status) for status in facts.now.statuses}
     for ranges, severity, what, fix in _KNOWN_FAULTS:
         if nodes := [node for node, version in found.items() if any(low <= version < high for low, high in ranges)]:
-            yield Diagnosis(severity=severity, evidence=f"{node_list(nodes, 'runs', 'run')} a version {what}", fix=fix)
+            yield Diagnosis(severity, f"{node_list(nodes, 'runs', 'run')} a version {what}", fix)
     for target in sorted({one.etcd.downgrade_to for one in facts.now.statuses if one.etcd and one.etcd.downgrade_to}):
         fix = "restart each member with that version, or: etcdctl downgrade cancel"
-        yield Diagnosis(severity=Severity.WARN, evidence=f"a downgrade to {printable(target)} is in progress", fix=fix)
+        yield Diagnosis(Severity.WARN, f"a downgrade to {printable(target)} is in progress", fix)
     if len(set(found.values())) > 1:
         versions = sorted({status.version for status in facts.now.statuses})
         evidence = f"the members run different versions: {listed(versions)}"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="finish the upgrade, one member after the other")
+        yield Diagnosis(Severity.INFO, evidence, "finish the upgrade, one member after the other")
 
 
 def _version(status: NodeStatus) -> tuple[int, ...]:
@@ -251,9 +250,7 @@ def _version(status: NodeStatus) -> tuple[int, ...]:
 
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     for what, path, ends_at in facts.ending_certificates:
-        severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-        evidence = f"the certificate {what} of this machine {expiry(ends_at)}"
-        yield Diagnosis(severity=severity, evidence=evidence, fix=how_to_renew(path, is_of_etcd=True))
+        yield expiring(f"the certificate {what} of this machine", ends_at, how_to_renew(path, is_of_etcd=True))
 
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -273,9 +270,7 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
                     "then",
                     OtherCommand("kubeadm certs check-expiration"),
                 )
-            severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-            evidence = f"the {one.use} certificate at {one.where} {expiry(ends_at)}"
-            yield Diagnosis(severity=severity, node=one.node, evidence=evidence, fix=fix)
+            yield expiring(f"the {one.use} certificate at {one.where}", ends_at, fix, one.node)
 
 
 def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -286,7 +281,7 @@ def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
             worst_s = max(times.values())
             limits = f"etcd advises under {advised_s * 1000:g} ms, and alerts at {alert_s * 1000:g} ms"
             evidence = f"the 99th percentile of {what} is up to {human_ms(1000 * worst_s)} on {node_list(slow)}; {limits}"
-            yield Diagnosis(severity=Severity.WARN if worst_s > alert_s else Severity.INFO, evidence=evidence, fix=fix)
+            yield Diagnosis(Severity.WARN if worst_s > alert_s else Severity.INFO, evidence, fix)
 
 
 def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -301,7 +296,7 @@ def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
             "to see each change",
             Command("watch"),
         )
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -309,13 +304,13 @@ def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in membership.learners:
         fix = Advice("once it has caught up", Command("member promote", node), "or", Command("member remove", node))
         evidence = "is a learner, so it does not vote, and no other learner can be added"
-        yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.INFO, evidence, fix, node=node)
     places = Counter(address.raft for address in membership.nodes.values())
     for place in [place for place, count in places.items() if count > 1]:
         twice = [node for node, address in membership.nodes.items() if address.raft == place]
         fix = Advice("remove the one that does not answer", Command("member remove", N))
         evidence = f"{node_list(twice, 'has', 'have')} the same peer URL {place}"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+        yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 RULES: Final[Mapping[str, Rule]] = {
@@ -338,5 +333,6 @@ RULES: Final[Mapping[str, Rule]] = {
         for name in ("stale-leader", "one-cluster", "term-churn", "unfinished-runs", "endpoints", "plaintext", "backup")
     },
     "answers": _answers,
+    "links": doctor_node_rules.peer_links,
     "lag": doctor_node_rules.RULES["lag"],
 }

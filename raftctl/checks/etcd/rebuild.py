@@ -29,7 +29,7 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     places = [address.raft for address in membership.nodes.values()]
     twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
-    behind = [status.node_id for status in others if (observed.lag(status.node_id) or 0) > LAG_MAX]
+    behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
     # etcd may blame the wrong member for corruption, so the rule `data-agrees` compares the hashes instead.
     alarms = [one for status in observed.of_members for one in status.alarms if one.node != target and one.code != "corrupt"]
     return [

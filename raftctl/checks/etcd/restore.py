@@ -126,10 +126,8 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hin
     own = version.split(".")[:2]
     fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
     goes_back = "clients that are not restarted would keep keys that no longer exist"
-    measured, wanted = (
-        f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
-        "etcdutl has the members' minor version, or 3.5 for members of 3.4",
-    )
+    measured = f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}"
+    wanted = "etcdutl has the members' minor version, or 3.5 for members of 3.4"
     # A restore must be possible even if no member answers.
     verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
     return [

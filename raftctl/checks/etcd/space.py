@@ -16,7 +16,7 @@ catches up has corrupted data before etcd 3.5.23.
 
 
 def defragment_rules(observed: Observation) -> list[Finding]:
-    slow = [status.node_id for status in observed.statuses if (observed.lag(status.node_id) or 0) > CAUGHT_UP_LAG]
+    slow = [one.node_id for one in observed.statuses if observed.leader and observed.why_behind(one.node_id, CAUGHT_UP_LAG)]
     return [
         has_leader(observed),
         finding("all-answer", not observed.down, f"unreachable: {listed(observed.down)}", "every member answers"),

@@ -48,10 +48,8 @@ def alarms_of(
             if node is not None:
                 detail = f"raised for node {node}, which does not answer: {detail}"
             elif code == LEFTOVER_ALARM:
-                detail, hint = (
-                    f"{name.lower()} of the removed member {member:x} is still raised, so writes are refused",
-                    HintStep("", Command("alarm clear").argv),
-                )
+                detail = f"{name.lower()} of the removed member {member:x} is still raised, so writes are refused"
+                hint = HintStep("", Command("alarm clear").argv)
             elif code == "corrupt":
                 detail = "members have different data, and etcd cannot tell which is right"
             yield Alarm(code, detail, node, hint=hint.text or " ".join(hint.command), hint_steps=[hint])

@@ -95,7 +95,7 @@ class Channels:
         self._grpc = _grpc()
         self._tls = tls
         self._login = login
-        self._deadline = deadline
+        self.deadline = deadline
         self._changes = changes
         self._verbose = verbose
         self._open: dict[str, Any] = {}
@@ -178,7 +178,7 @@ class Channels:
         raise AssertionError("the second try returns or raises")
 
     def _limit_s(self, url: str, within_s: float) -> float:
-        left_s = self._deadline.left_s
+        left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise CtlError("no_time", f"{url} was not asked, because --timeout has expired", hint="use a longer --timeout")
         return min(within_s, left_s)
@@ -290,7 +290,7 @@ class Channels:
     def _http(self) -> Http:
         return Http(
             request_timeout_s=_PROBE_TIMEOUT_S,
-            deadline=self._deadline,
+            deadline=self.deadline,
             tls=self._tls,
             read_only=True,
             verbose=self._verbose,

@@ -25,6 +25,7 @@ from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
 from raftctl.client.parallel import ask_each
+from raftctl.client.progress import ProgressSampler, await_last_entry
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
 from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
@@ -32,7 +33,7 @@ from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSetting
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
-from raftctl.text import counted, human_bytes
+from raftctl.text import counted, human_bytes, listed
 
 _POLL_S: Final = 1.0
 """The interval between two polls of `listen`."""
@@ -55,6 +56,7 @@ class EtcdClient:
     def __init__(self, channels: Channels, poller: Poller, *, request_timeout_s: float, poll_timeout_s: float) -> None:
         self._channels = channels
         self._poller = poller
+        self._progress = ProgressSampler(channels.deadline)
         self.identity = poller.identity
         self._request_timeout_s = request_timeout_s
         self._call_s = max(_CALL_S, request_timeout_s)
@@ -73,7 +75,7 @@ class EtcdClient:
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         within_s = self._poll_timeout_s if full_timeout_for == () else self._request_timeout_s
-        self._seen = self._poller.observe(within_s)
+        self._seen = self._progress.observe(lambda: self._poller.observe(within_s))
         return self._seen
 
     def follow(self, cluster_id: str, urls: Sequence[str]) -> None:
@@ -142,6 +144,14 @@ class EtcdClient:
 
     def metrics(self, node: int) -> Metrics | None:
         return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
+
+    def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
+        return {
+            node: {peer for peer, member in self._poller.members.items() if f"{member.id:x}" not in one.active_peers}
+            - {node}
+            for node, one in ask_each(self.metrics, nodes).items()
+            if isinstance(one, Metrics) and one.active_peers is not None
+        }
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}
@@ -348,12 +358,21 @@ class EtcdClient:
                 break
         return _done("compact", leader, f"deleted the history before revision {upto}")
 
+    def append_entry(self, *, wait_s: float) -> None:  # noqa: ARG002 (the call has its own timeout)
+        self._read("Maintenance/Alarm")  # etcd appends an entry for this read, even while it refuses writes
+
     def defragment(self, node: int) -> ActionReply:
         """Rewrite the database of a member. If the member leads, transfer leadership first.
 
         Raises:
-            CtlError: `not_observed` if the defragmentation failed halfway, or may still be running.
+            CtlError: `not_observed` if the defragmentation failed halfway, or may still be running;
+                `refused` if another member does not store a fresh entry.
         """
+        self.append_entry(wait_s=0)
+        observed = await_last_entry(self.observe(), self.observe)
+        if stalls := [f"node {one} {why}" for one in self._poller.members if one != node and (why := observed.stall(one))]:
+            message = f"refused to defragment node {node}: {listed(stalls)}"
+            raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
         self._away_from(node)
         before, url = self._status(node).size_bytes, self._poller.urls[node]
         try:
@@ -395,7 +414,7 @@ class EtcdClient:
         cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
         self._change("Lease/LeaseGrant", encode({1: 1}))
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        return _done("clear_alarms", leader, f"{what}; writes are accepted")
+        return msgspec.structs.replace(_done("clear_alarms", leader, f"{what}; writes are accepted"), changed=cleared > 0)
 
     def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
         """Clear the alarms that `is_meant` selects, and return their number.
@@ -446,8 +465,7 @@ class EtcdClient:
         planned = self._leader().membership
         if expect is not None:
             self.observe(full_timeout_for=ALL_NODES)
-        now = self._leader().membership
-        if (now.configs, now.incarnations) != (planned.configs, planned.incarnations):
+        if self._leader().membership.differs_from(planned):
             raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
         return self._leader()
 

@@ -20,12 +20,14 @@ _SAMPLES_MIN: Final = 100
 def metrics_of(text: str, now: float) -> Metrics:
     """Return the values in a page of metrics. `now` is in seconds since 1970."""
     started, leaders = _value(text, "process_start_time_seconds"), _value(text, "etcd_server_leader_changes_seen_total")
+    peers = re.findall(r'^etcd_network_active_peers\{.*Remote="(\w+)"\} (\d+)$', text, re.MULTILINE)
     return Metrics(
         quota_bytes=int(_value(text, "etcd_server_quota_backend_bytes") or 0),
         uptime_s=None if started is None else round(max(0.0, now - started)),
         leader_changes=None if leaders is None else max(0, int(leaders) - 1),  # etcd counts the first leader as a change too
         wal_fsync_p99_s=_p99(text, "etcd_disk_wal_fsync_duration_seconds"),
         commit_p99_s=_p99(text, "etcd_disk_backend_commit_duration_seconds"),
+        active_peers=[peer for peer, count in peers if count != "0"] if peers else None,
     )
 
 

@@ -329,8 +329,5 @@ def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:
     Lists are compared by revision first, because a member that started empty counts its own terms.
     """
     telling = [reply for reply in replies if reply.cluster_id == cluster_id and reply.members]
-    return (
-        max(telling, key=lambda reply: (reply.status.header.revision, reply.status.term, reply.status.applied)).members
-        if telling
-        else ()
-    )
+    latest = max(telling, key=lambda one: (one.status.header.revision, one.status.term, one.status.applied), default=None)
+    return latest.members if latest is not None else ()

@@ -1,0 +1,61 @@
+"""Finds out by repeated polls whether the members store the leader's entries."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final
+
+from raft_engine.common.entry_waits import EntryWaits, stalled_members
+from raft_engine.common.limits import STALL_TIMEOUT_MS
+from raftctl.cluster.models import index_of
+from raftctl.cluster.observation import Observation
+from raftctl.deadline import Deadline
+
+_POLL_EVERY_S: Final = 0.05
+_LEAST_WAIT_S: Final = 1.0
+"""A shorter wait cannot tell a stalled member from a busy one."""
+
+
+def await_last_entry(observed: Observation, observe: Callable[[], Observation], limit_s: float = 30.0) -> Observation:
+    """Poll until every member that is up has stored the last entry of `observed`, and return the last poll.
+
+    The wait for a member ends when it is stalled. A member that lacks the entry after `limit_s` is stalled too.
+    """
+    limit = Deadline(limit_s)
+    last_by_term: dict[int, int] = {}  # a new leader may have replaced the entry, but has appended its own
+    lacking: list[int] = []
+    while True:
+        if (leader := observed.leader) is not None:  # during an election, the same members are awaited
+            last = last_by_term.setdefault(leader.term, index_of(leader.last_log))
+            lacking = [node for node, index in leader.positions.items() if index < last and observed.is_up(node)]
+        if not (lacking and (leader or observed.quorum.reached) and limit.again(_POLL_EVERY_S)):
+            return observed.with_leader(stalled_members=(*leader.stalled_members, *lacking)) if leader else observed
+        observed = observe()
+
+
+class ProgressSampler:
+    """Measures `waiting_ms` and `stalled_members` for leaders that do not report them: etcd, and versions before 0.5."""
+
+    def __init__(self, deadline: Deadline) -> None:
+        self._deadline = deadline
+        self._waits: defaultdict[tuple[str, int], EntryWaits] = defaultdict(EntryWaits)
+        """The waits by cluster id and term."""
+
+    def observe(self, poll: Callable[[], Observation]) -> Observation:
+        """Return a poll with both fields. One poll shows no progress, so the first is repeated while a member lags."""
+        begun_ms, is_first = time.monotonic() * 1000, not self._waits
+        observed = poll()
+        leader = observed.leader
+        if leader is None or leader.waiting_ms:
+            return observed
+        waits = self._waits[leader.cluster_id, leader.term]
+        # The replies date from any moment of the poll, so its duration is not counted.
+        waiting_ms = waits.waiting_ms(leader.positions, begun_ms)
+        waits.sample(leader.positions, index_of(leader.last_log), time.monotonic() * 1000)
+        stalled = stalled_members(waiting_ms, STALL_TIMEOUT_MS, leader.node_id, serves=not leader.out_of_service)
+        observed = observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)
+        if is_first and (limit_s := self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)) >= _LEAST_WAIT_S:
+            return await_last_entry(observed, lambda: self.observe(poll), limit_s)
+        return observed

@@ -1,0 +1,56 @@
+"""Commands for the machine of a node, with that node's paths, user and service."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from raft_engine.common.deployment import SHIPPED, Deployment
+from raft_engine.common.service_layout import SERVICE
+from raftctl.advice import Advice, Command, OtherCommand, Words
+from raftctl.cluster.models import Address, NodeStatus
+from raftctl.config.endpoint_url import host_and_port
+
+
+class Site(NamedTuple):
+    """Where and how a node runs. Commands for a service go through `ssh`, if its address is known."""
+
+    deployment: Deployment = Deployment()
+    address: Address = Address()
+
+    def fit(self, command: Command) -> Command:
+        """Return a command of `raft-engine`, written with the placeholder `node.toml`, for this node."""
+        if not self.deployment.is_service:
+            return command.with_options(config=self.deployment.config) if "config" in command.options else command
+        asks = command.path == "new-cluster" and "confirm" not in command.options
+        return self.typed(self.deployment.fit(command.argv), asks=asks).into(command.output_file).reading(command.input_file)
+
+    def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
+        """Return any command for the machine. A command that `asks` a question needs a terminal."""
+        if (place := host_and_port(self.address.management)) is None:
+            return Words("", *words)
+        return OtherCommand("ssh -t" if asks else "ssh", place[0], shlex.join(words))
+
+    def service(self, verb: str) -> Command | None:
+        """Return the command that starts, stops or restarts the node, if the node is a service."""
+        return self.typed(["sudo", "systemctl", verb, SERVICE]) if self.deployment.is_service else None
+
+    def while_stopped(self, node: str, command: Command) -> Advice:
+        """Return the steps that run a command on a stopped node. `node` names it in the sentence."""
+        if self.deployment.is_service:
+            return Advice(f"stop {node}", self.service("stop"), "then", self.fit(command), "then", self.service("start"))
+        return Advice(f"stop {node}, then run on its machine", self.fit(command), "then start the node")
+
+
+def site_of(status: NodeStatus) -> Site:
+    return Site(status.deployment or Deployment(), status.advertised)
+
+
+def site_among(statuses: Sequence[NodeStatus], node: int | None) -> Site:
+    """Return the site of a member. A member that does not answer is taken for a service if its peers are services."""
+    for status in statuses:
+        if status.node_id == node:
+            return site_of(status)
+    addresses = [one.membership.nodes[node] for one in statuses if node is not None and node in one.membership.nodes]
+    return Site(SHIPPED, addresses[0]) if addresses and all(one.deployment == SHIPPED for one in statuses) else Site()
