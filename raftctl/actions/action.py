@@ -59,6 +59,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         node: The node that acts, if a single node does.
         findings: The results of the checks. One failed check refuses the plan.
         steps: Sentences, which may name commands; shown by a dry run and before the question.
+        has_work: False if the goal is known to be reached already.
         details: Further fields for `--dry-run -o json`.
     """
 
@@ -69,7 +70,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     node: int | None = None
     findings: Sequence[Finding] = ()
     steps: Sequence[Hint] = ()
+    has_work: bool = True
     details: Mapping[str, object] = {}
+
+    @property
+    def would_change(self) -> bool:
+        """Whether the plan has something to do, and no rule refuses it."""
+        return self.has_work and not any(one.verdict.refuses for one in self.findings)
 
     @property
     def data(self) -> dict[str, object]:
@@ -80,6 +87,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             "tier": self.tier.value,
             "steps": self.sentences,
             "rules": list(self.findings),
+            "changed": self.would_change,
             **self.details,
         }
 

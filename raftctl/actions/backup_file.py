@@ -19,6 +19,7 @@ from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
 from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
 from raftctl.config.paths import path_of
+from raftctl.config.reading import as_argument_error
 from raftctl.errors import CtlError, usage
 from raftctl.text import counted, human_bytes, printable
 
@@ -141,13 +142,9 @@ class BackupFile:
 
     def read_to_the_end(self) -> Summary:
         """Check everything that was not read yet."""
-        if self.has_keys:
-            for _ in self._key_blocks():
+        with damage_named(self._name):
+            for _ in self._key_blocks() if self.has_keys else self._reader.chunks():
                 pass
-        else:
-            with damage_named(self._name):
-                for _ in self._reader.chunks():
-                    pass
         return self.summary
 
     @property
@@ -177,14 +174,14 @@ def damage_named(name: str) -> Iterator[None]:
         raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another backup") from error
 
 
-def require_file(path: Path, command: str) -> None:
+def require_file(path: Path) -> None:
     """Refuse a pipe for a command that reads a backup more than once.
 
     Raises:
         CtlError: `usage` if the path is a pipe.
     """
     if is_pipe(path):
-        message = f"{command} reads the backup more than once, so it needs a file, and {path} is a pipe"
+        message = f"restore reads the backup more than once, so it needs a file, and {path} is a pipe"
         raise usage(message, "save the input to a file first, and pass that file")
 
 
@@ -203,11 +200,7 @@ def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
     path = path_of(str(path), "FILE", code="usage")
     if path.is_dir():
         raise usage(f"{path} is a directory; name one of its files")
-    try:
+    with as_argument_error(path):
         stream = path.open("rb")
-    except FileNotFoundError as error:
-        raise CtlError("not_found_here", f"there is no file {path}") from error
-    except OSError as error:
-        raise usage(f"{path} cannot be read: {error.strerror}") from error
     with stream:
         yield stream, str(path)

@@ -2,6 +2,10 @@
 
 Backups are ordered by log id. Dates only measure age, so a wrong date never changes the order.
 
+The new backup is always kept, and so is the latest intact one that was saved without `--stale`. The files that
+count towards `--keep` are verified before anything is deleted, and a damaged one does not count. A backup that
+is dated in the future has the age of the next backup.
+
 Source: the names of the options and their meaning together follow restic's `--keep-last` and
 `--keep-within`.
 """

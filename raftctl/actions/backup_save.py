@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, decode_record, encode_record
-from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescription, read_description
 from raftctl.actions.action import Plan
@@ -27,9 +26,10 @@ from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_target import PartFile, Target, delete, described
 from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
+from raftctl.client.interface import find_key
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError, ExitCode
+from raftctl.errors import CtlError, ExitCode, ignoring
 from raftctl.output import streams
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -429,12 +429,9 @@ class Saver:
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup, or None if the node is still making the backup."""
         wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S, is_needed=True)
-        try:
+        with ignoring("timed_out"):
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
-        except CtlError as error:
-            if error.code != "timed_out":
-                raise
-            return None
+        return None
 
     def _fetched(
         self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]
@@ -445,8 +442,7 @@ class Saver:
         Raises:
             CtlError: `damaged`, or the download failed.
         """
-        output, last = self._session.output, source.first
-        is_quiet = self._session.flags.quiet or not output.for_people or last.size_bytes < _SHOWN_FROM_BYTES
+        last = source.first
 
         def rest() -> Iterator[bytes]:
             nonlocal last
@@ -457,7 +453,7 @@ class Saver:
                 bar.update(done, max(done, last.size_bytes), "bytes")
                 yield last.data
 
-        with ProgressBar(quiet=is_quiet, color=output.colors_stderr, title="saving") as bar:
+        with self._session.output.progress("saving", hidden=last.size_bytes < _SHOWN_FROM_BYTES) as bar:
             summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
         if summary.sha256 != last.sha256:
             raise CtlError(
@@ -598,11 +594,7 @@ def _recorded(session: Session, consistency: str = "linearizable") -> tuple[Back
     """Return the record and the revision of its key. A value that cannot be decoded counts as no
     record.
     """
-    try:
-        found = session.client.kv_get(RECORD_KEY, consistency=consistency)
-    except CtlError as error:
-        if error.code != "key_not_found":
-            raise
+    if (found := find_key(session.client, RECORD_KEY, consistency)) is None:
         return None, None
     try:
         return decode_record(found.value), found.revision

@@ -136,21 +136,19 @@ class Target:
         return self._intact[path]
 
     def _verifies(self, path: Path) -> bool:
-        """Return whether a file is intact. The target for etcd has its own check."""
-        return _verifies(path)
+        """Return whether every checksum of a backup matches, and no damaged key was left out of it.
 
-
-def _verifies(path: Path) -> bool:
-    """Return whether every checksum of a backup matches, and no damaged key was left out of it."""
-    try:
-        with path.open("rb") as file:
-            backup = BackupReader(file.read, str(path))
-            for _ in backup.chunks():
-                pass
-            _forget_cached(file.fileno())
-    except (StorageError, OSError):
-        return False
-    return backup.description.left_out is None
+        The target for etcd has its own check.
+        """
+        try:
+            with path.open("rb") as file:
+                backup = BackupReader(file.read, str(path))
+                for _ in backup.chunks():
+                    pass
+                _forget_cached(file.fileno())
+        except (StorageError, OSError):
+            return False
+        return backup.description.left_out is None
 
 
 def _forget_cached(descriptor: int) -> None:

@@ -10,14 +10,17 @@ a node can only differ from nodes with the same program.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from statistics import multimode
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
 from raftctl.advice import Advice, Command, EngineCommand, Hint, Labelled
 from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -36,6 +39,17 @@ installs a snapshot skips the marker entry, or because the leader changes before
 """
 
 Answers = Mapping[int, DigestReply | CtlError]
+
+
+def outvoted(replies: Mapping[int, DigestReply]) -> list[int]:
+    """Return the nodes whose digest is not the single most common one among the nodes with the same program."""
+
+    def usual(own: DigestReply) -> list[str]:
+        return multimode(
+            reply.digest for reply in replies.values() if reply.is_comparable(own) or reply.digest == own.digest
+        )
+
+    return [node for node, reply in replies.items() if usual(reply) != [reply.digest]]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,14 +83,12 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def differing(self) -> list[int]:
-        """The nodes whose digest differs from that of most nodes that run the same program."""
-        replies = {node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)}
+        """The nodes whose digest differs from that of most nodes that run the same program. In a tie, all differ."""
+        return outvoted({node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)})
 
-        def usual(own: DigestReply) -> str:
-            found = [reply.digest for reply in replies.values() if reply.is_comparable(own)]
-            return max(sorted(set(found)), key=lambda digest: (found.count(digest), digest == self.common))
-
-        return [node for node, reply in replies.items() if reply.digest != usual(reply)]
+    @property
+    def is_tied(self) -> bool:
+        return any(self.digests[node] == self.common for node in self.differing)
 
     @property
     def not_comparable(self) -> list[int]:
@@ -116,7 +128,7 @@ def compare(session: Session, at: int | None) -> Comparison:
         session.output.note(
             f"{node_list(observed.membership.learners, 'is', 'are')} skipped, because etcd cannot hash the data of a learner"
         )
-    down: Answers = {node: CtlError("unreachable", f"node {node} {_why(observed, node)}") for node in observed.down}
+    down = {node: CtlError("unreachable", f"node {node} {why}") for node in members if (why := _why_skipped(observed, node))}
     asked = [node for node in members if node not in down]
 
     def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
@@ -154,9 +166,9 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
     digest.
     """
     codes = {node: reply.code for node, reply in answers.items() if isinstance(reply, CtlError)}
-    if "fatal" in codes.values():  # the node's alarms tell whether the fatal error was a failed read of its data
+    if "fatal" in codes.values():  # the node's alarms tell whether the fatal error came from damage
         observed = session.client.observe()
-    alarmed = {status.node_id for status in observed.of_members if status.is_damaged}
+    alarmed = {status.node_id for status in observed.of_members if status.has_alarm("state_damaged")}
     return sorted(alarmed | {node for node, code in codes.items() if code == "storage_failed"})
 
 
@@ -165,16 +177,19 @@ def _to_rebuild(observed: Observation, node: int) -> Hint:
         return Advice(
             "it is the only voter",
             "to see the recovery steps, run on its machine",
-            EngineCommand("inspect", config="node.toml"),
+            site_among(observed.statuses, node).fit(EngineCommand("inspect", config="node.toml")),
         )
     return workable(observed, Advice("rebuild it with", Command("rejoin-node", node)))
 
 
-def _why(observed: Observation, node: int) -> str:
-    report = observed.report(node)
+def _why_skipped(observed: Observation, node: int) -> str:
+    """Return why a node is not asked, or an empty string. A node that has halted would never reach the entry."""
+    report, status = observed.report(node), observed.status(node)
+    if status and status.is_damaged and status.out_of_service and index_of(status.applied) < index_of(status.committed):
+        return "is out of service, and has not applied its log"
     if report is not None and report.is_unknown and report.error is not None:
         return f"was not polled: {report.error.detail}"
-    return "does not answer, or its engine is stopped"
+    return "does not answer, or its engine is stopped" if node in observed.down else ""
 
 
 def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
@@ -244,7 +259,7 @@ def comparison_data(verdict: Comparison) -> dict[str, Any]:
         "equal": False if verdict.differing else (bool(verdict.digests) and not verdict.not_comparable) or None,
         "complete": not (verdict.missing or verdict.not_comparable),
         "index": verdict.index or None,
-        "digest": verdict.common,
+        "digest": None if verdict.is_tied else verdict.common,
         "marked": verdict.marked,
         "differing": verdict.differing,
         "not_comparable": verdict.not_comparable,
@@ -276,7 +291,12 @@ def view_of(verdict: Comparison) -> list[Part]:
     columns += [Column("NOTE", below=True)] if verdict.missing or verdict.not_comparable else []
     table = Table(columns, [row[: len(columns)] for row in rows])
     view: list[Part] = [table, "", Cell(*_sentence(verdict))]
-    if verdict.differing:
+    programs = [reply.program for reply in verdict.answers.values() if isinstance(reply, DigestReply)]
+    if verdict.differing and any(map(hashes_own_snapshot, programs)):
+        view.append(Labelled("  ", Advice(ENCODING_CAUSE, SUPPLY_DIGEST)))
+    elif verdict.is_tied:
+        view.append(Labelled("  ", Advice("rebuild no node until you know which data is right: docs/rejoin.md#the-source")))
+    elif verdict.differing:
         view.append(
             Labelled("  ", Advice(f"to rebuild node {verdict.differing[0]}", Command("rejoin-node", verdict.differing[0])))
         )
@@ -289,6 +309,8 @@ def view_of(verdict: Comparison) -> list[Part]:
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
     place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}"
+    if verdict.is_tied:
+        return f"NOT EQUAL at {place}: no majority of the nodes has the same data", Tone.BAD
     if verdict.differing:
         return f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
     if verdict.not_comparable:

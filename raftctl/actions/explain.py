@@ -1,6 +1,13 @@
 """`raftctl explain`: effect, quorum now and after a failure, the next election, data to send.
 
 The input is an observation and a plan, and the result is an `Explanation`.
+
+A node can win an election if it can collect votes from a majority of the voters. A voter can give its vote if
+it is up, and if its log is not newer than the candidate's log (Raft paper, section 5.4.1). During a
+membership change, the node needs a majority of both the old and the new voters. A node that is recovering
+from a wipe can vote, but cannot be a candidate.
+
+The estimate of the data to be sent is a lower bound, because it includes the state machine but not the log.
 Source: docs/observing.md.
 """
 
@@ -14,6 +21,7 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, Plan
 from raftctl.advice import Advice, Command, Hint
 from raftctl.cluster import quorum
+from raftctl.cluster.majority import in_every_majority
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.session import Session
@@ -67,15 +75,9 @@ def explain_actions(session: Session, actions: Sequence[Action]) -> None:
 
 def show_explanations(session: Session, explanations: Sequence[Explanation]) -> None:
     """Print one document, or several in one."""
-    data = [*explanations]
     view = [part for explanation in explanations for part in explained(explanation)]
-    session.output.show(
-        "explanation" if len(data) == 1 else "explanations",
-        data[0] if len(data) == 1 else {"items": data},
-        [*view, "Nothing was done: explain only reads."],
-        items=data,
-        names=[explanation.action for explanation in explanations],
-    )
+    view.append("Nothing was done: explain only reads.")
+    session.output.show_one_or_more("explanation", [*explanations], view, names=[one.action for one in explanations])
 
 
 def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requested: object) -> Explanation:
@@ -98,6 +100,7 @@ def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requeste
         data_to_send=list(meaning.data_to_send),
         undo=Advice(meaning.undo),
         rules=list(plan.findings),
+        changed=plan.would_change,
         refused=any(item.verdict.refuses for item in plan.findings),
     )
 
@@ -107,20 +110,17 @@ def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requeste
 
 def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     leader = observed.leader
-    disturbs = leader is not None and leader.node_id != node
-    won = (
+    effect = [
         "nothing changes unless a quorum would vote for the node"
         if pre_vote
         else "the term increases even if the node loses"
-    )
-    pause = "writes pause for about one election" if disturbs else ""
-    back = Command("transfer-leader", to=leader.node_id) if leader is not None and disturbs else ""
-    return Meaning(
-        effect=[won, *([pause] if pause else [])],
-        cases=_loss(observed, node, f"if node {node} fails right after it wins"),
-        without=[node],
-        undo=back,
-    )
+    ]
+    back: Hint = ""
+    if leader is not None and leader.node_id != node:
+        effect.append("writes pause for about one election")
+        back = Command("trigger transfer-leader", to=leader.node_id)
+    cases = _loss(observed, node, f"if node {node} fails right after it wins")
+    return Meaning(effect=effect, cases=cases, without=[node], undo=back)
 
 
 def _snapshot(observed: Observation, node: int) -> Meaning:
@@ -142,40 +142,31 @@ def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
     behind = _behind(status, upto)
     to_send = [full_transfer(observed, one, "it still needs deleted entries, so it gets a snapshot") for one in behind]
     effect = ["no applied data is lost; nodes that still need these entries will receive a snapshot"]
+    cases = []
     if behind:
         effect.append(f"{node_list(behind)} cannot acknowledge writes until the snapshot is installed")
-    return Meaning(
-        effect=effect,
-        cases=[Case(f"if {node_list(behind)} cannot get a snapshot", quorum.count(observed, without=behind))]
-        if behind
-        else [],
-        without=behind,
-        data_to_send=to_send,
-        undo="not possible: purged entries cannot be restored",
-    )
+        cases.append(Case(f"if {node_list(behind)} cannot get a snapshot", quorum.count(observed, without=behind)))
+    undo = "not possible: purged entries cannot be restored"
+    return Meaning(effect=effect, cases=cases, without=behind, data_to_send=to_send, undo=undo)
 
 
 def _transfer_leader(observed: Observation, to: int) -> Meaning:
-    leader = observed.leader
-    serves = (
-        f"if node {to} does not take over within one election timeout, node {leader.node_id} remains leader"
-        if leader
-        else ""
-    )
+    leader, lag = observed.leader_id, observed.lag(to) or 0
+    remains = f"if node {to} does not take over within one election timeout, node {leader} remains leader"
     return Meaning(
-        effect=[serves] if serves else [],
+        effect=[] if leader is None else [remains],
         cases=_loss(observed, to, f"if node {to} fails right after it takes over"),
         without=[to],
-        data_to_send=_lagging(observed, [to]),
-        undo=Command("transfer-leader", to=leader.node_id) if leader is not None and leader.node_id != to else "",
+        data_to_send=[DataToSend(to, lag, None, "it is behind")] if lag > 0 else [],
+        undo="" if leader in {None, to} else Command("trigger transfer-leader", to=leader),
     )
 
 
 def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meaning:
     if not allow:
-        return Meaning(effect=["nothing else changes"], undo=Command("allow-next-revert", to=to))
+        return Meaning(effect=["nothing else changes"], undo=Command("trigger allow-next-revert", to=to))
     committed, others = quorum.holders(observed, without=[to])
-    needed = quorum.holders_needed(observed)
+    needed = in_every_majority(len(observed.membership.voters))
     enough = len(others) >= needed
     held = f"the last committed entry, {committed}, is also stored on {node_list(others)}"
     verdict = (
@@ -188,7 +179,7 @@ def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meanin
         cases=cases_without(observed, to, f"if node {to} returns empty, until it has caught up"),
         without=[to],
         data_to_send=[full_transfer(observed, to, "if it returns empty")],
-        undo=Command("allow-next-revert", to=to, no_allow=True),
+        undo=Command("trigger allow-next-revert", to=to, no_allow=True),
     )
 
 
@@ -250,10 +241,6 @@ def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSen
         return DataToSend(node, None, leader.etcd.size_bytes, why)
     entries = index_of(leader.last_log) - index_of(leader.snapshot) if leader is not None else None
     return DataToSend(node, entries, leader.data_bytes if leader is not None else None, why)
-
-
-def _lagging(observed: Observation, nodes: Sequence[int]) -> list[DataToSend]:
-    return [DataToSend(node, lag, None, "it is behind") for node in nodes if (lag := observed.lag(node) or 0) > 0]
 
 
 def _behind(status: NodeStatus | None, upto: int) -> list[int]:

@@ -125,8 +125,7 @@ def no_room(why: object) -> CtlError:
 
 def key_progress(session: Session, title: str, total: int) -> ProgressBar:
     """Return the progress bar for work on `total` keys. No bar is shown for only a few keys."""
-    quiet = session.flags.quiet or not session.output.for_people or total <= _BATCH_KEYS_MAX
-    return ProgressBar(quiet=quiet, color=session.output.colors_stderr, title=title)
+    return session.output.progress(title, hidden=total <= _BATCH_KEYS_MAX)
 
 
 class KeyWriter:

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from raftctl.advice import Advice, Command
 from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
+from raftctl.client.interface import find_key
 from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
@@ -113,18 +114,13 @@ def pages(
         yield page
 
 
-def read_key(session: Session, key: bytes, consistency: str = "linearizable") -> Value | None:
+def read_key(session: Session, key: bytes) -> Value | None:
     """Return the value and revision of a key, or None if there is no such key.
 
     Raises:
         CtlError: The cluster gave no answer within `--timeout`.
     """
-    try:
-        return until_decided(session, partial(session.client.kv_get, key, consistency=consistency))
-    except CtlError as error:
-        if error.code != "key_not_found":
-            raise
-        return None
+    return until_decided(session, partial(find_key, session.client, key, "linearizable"))
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

@@ -7,6 +7,7 @@ Source: dissertation 4.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,17 +15,19 @@ from raft_engine.common.limits import LAG_MAX
 from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
-from raftctl.advice import HOST, Advice, Command, Hint
-from raftctl.checks.findings import Finding, Verdict, finding
+from raftctl.advice import HOST, Advice, Command, Hint, see
+from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.client.progress import await_last_entry
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Flow, Role
-from raftctl.deadline import TRANSIENT_S, poll
+from raftctl.deadline import TIMEOUT_S, TRANSIENT_S, poll
+from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import are, by_count, counted, node_list
@@ -66,7 +69,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         voters=membership.voters,
         rules=[rule],
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: node in after.membership.members and _caught_up(after, node) is None,
+        is_done=lambda after: node in after.membership.members and not after.why_behind(node, LAG_MAX),
         done=f"node {node} is a member and has caught up",
         more=[
             Advice(
@@ -79,6 +82,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
     return replace(
         action,
         catches_up=node,
+        has_work=node not in membership.members,
         works=lambda after: (own := after.replication(node)) is not None and own.state == Flow.SNAPSHOT,
     )
 
@@ -96,6 +100,7 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     return replace(
         actions[0],
         tier=actions[0].tier if new else Tier.MILD,
+        has_work=after != {*before} or any(action.has_work for action in actions),
         what=f"add {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
         f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
         findings=findings,
@@ -149,7 +154,7 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     for node in nodes:
         check_member(observed, node)
     membership = observed.membership
-    lags = [lag for node in nodes if node not in membership.voters and (lag := _caught_up(observed, node))]
+    lags = [lag for node in nodes if node not in membership.voters and (lag := observed.why_behind(node, LAG_MAX))]
     rules = [
         finding(
             "target-learner",
@@ -277,19 +282,47 @@ def _change(
         ]
         findings += _even(voters)
     lowers = changes and after.failure_tolerance < before.failure_tolerance
+
+    def check_and_send() -> ActionReply:
+        if any(observed.is_up(node) for node in observed.membership.voters if node not in voters):
+            enforce([_stores_fresh_entry(session, observed, voters)], what)
+        return send(_expectation(leader))
+
     return Action(
         name=name,
         what=what,
         node=leader.node_id if leader is not None else None,
         requested=requested,
         tier=Tier.SEVERE if lowers else Tier.MODERATE,
+        has_work=len(observed.membership.configs) > 1 or not is_done(observed),
         cluster=observed.cluster,
-        send=lambda: send(_expectation(leader)),
+        send=check_and_send,
         seen=lambda now: done if now.membership.committed and len(now.membership.configs) == 1 and is_done(now) else None,
         findings=findings,
         steps=[f"before: {_words(before)}", f"after:  {_words(after)}", *more],
         voters=tuple(sorted(voters)),
     )
+
+
+def _stores_fresh_entry(session: Session, planned: Observation, voters: Collection[int]) -> Finding:
+    """Check the rule `quorum-after` again, and count only the voters that store a new entry.
+
+    Raises:
+        CtlError: `precondition_failed` if the members of etcd have changed. Its client compares them only with
+            the last poll, which is no longer that of the plan.
+    """
+    observe = partial(session.client.observe, full_timeout_for=[*filter(planned.is_up, planned.membership.voters)])
+    limit_s = partial(session.deadline.server_wait_s, TIMEOUT_S, is_needed=True)
+    try:
+        session.client.append_entry(wait_s=limit_s())
+    except CtlError as error:
+        if not error.outcome_unknown:
+            raise
+        return unknown("quorum-after", error.message, "a quorum stores a new entry", hint=see("doctor"))
+    now = await_last_entry(observe(), observe, limit_s())
+    if planned.is_etcd and now.statuses and now.membership.differs_from(planned.membership):
+        raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
+    return _quorum("quorum-after", now, voters)
 
 
 def _expectation(leader: NodeStatus | None) -> Expect | None:
@@ -320,16 +353,7 @@ def _even(voters: Collection[int]) -> list[Finding]:
     if len(voters) % 2 or not voters:
         return []
     measured = f"{len(voters)} voters tolerate no more failures than {counted(len(voters) - 1, 'voter')}"
-    return [Finding(rule="odd-voters", verdict=Verdict.WARN, measured=measured, threshold="an odd number of voters")]
-
-
-def _caught_up(observed: Observation, node: int) -> str | None:
-    """Return why a node has not caught up, or None if it has."""
-    if observed.has_caught_up(node, LAG_MAX):
-        return None
-    if (replication := observed.replication(node)) is None:
-        return f"the leader does not replicate to node {node}"
-    return f"node {node} is {replication.condition}"
+    return [warning("odd-voters", measured, "an odd number of voters")]
 
 
 def _handover(observed: Observation, node: int) -> list[str]:

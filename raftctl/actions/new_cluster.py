@@ -7,6 +7,7 @@ exists, the node only reports its cluster id.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -15,7 +16,7 @@ from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
 from raftctl.actions.survey import survey
 from raftctl.advice import Advice, see
-from raftctl.checks.findings import Finding
+from raftctl.checks.findings import Finding, warning
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import NoTimeLeftError
@@ -23,7 +24,8 @@ from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
-from raftctl.config.known_clusters import known_members
+from raftctl.config.file import read_config
+from raftctl.config.known_clusters import known_members, last_reached
 from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
@@ -98,6 +100,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         first=first,
         cluster_id=ids[first],
         has_begun=bool(begun),
+        has_work=not begun or not {*others} <= {*statuses[first].membership.voters},
     )
 
 
@@ -181,6 +184,20 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
 def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
     """Return the rule that the empty nodes may form a cluster. An empty node does not know whether it once was a member."""
     return no_living_cluster(members, _signs_beside(session, members), "", session.settings.context_name)
+
+
+def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[Finding]:
+    """Return a warning if a context knows a cluster that an empty cluster of these members would replace."""
+    settings = session.settings
+    with suppress(CtlError):  # --endpoint needs no readable configuration file
+        for name, entry in read_config().contexts.items():
+            known, is_used = last_reached(name), name == settings.context_name and settings.endpoints_are_of_context
+            addresses = [Address(management=url) for url in known.nodes] if known else []
+            if (is_used and (known or entry.cluster_id)) or _overlap(addresses, members):
+                measured = f"context {printable(name)} knows an earlier cluster here, and the new cluster will be empty"
+                required = "start the nodes on their earlier data directories, or restore a backup"
+                return [warning("first-cluster", measured, required)]
+    return []
 
 
 def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:

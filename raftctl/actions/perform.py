@@ -18,7 +18,7 @@ from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, see
-from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
+from raftctl.checks.findings import Finding, Verdict, enforce, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -120,8 +120,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
         try:
             for plan_step in steps:
                 action = plan_step()
-                if (error := refusal(action.findings, action.what)) is not None:
-                    raise error
+                enforce(action.findings, action.what)
                 _do(session, [action], results)
         finally:
             if results:
@@ -267,13 +266,8 @@ def _show_results(
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
     prose = session.output.prose
     lines = [prose(f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)) for row in rows]
-    session.output.show(
-        "action" if len(data) == 1 else "actions",
-        data[0] if len(data) == 1 else {"items": data},
-        list(dict.fromkeys(lines)),
-        items=data,
-        names=[row.node for row in rows if row not in not_done],
-    )
+    names = [row.node for row in rows if row not in not_done]
+    session.output.show_one_or_more("action", data, list(dict.fromkeys(lines)), names=names)
 
 
 def _result_line(reply: ActionReply) -> str:
@@ -334,7 +328,6 @@ def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
         CtlError: A rule refuses one of the plans.
     """
     print_plans(session, plans)
-    errors = [error for plan in plans if (error := refusal(plan.findings, plan.what)) is not None]
     _check_roles(session, plans)
-    if errors:
-        raise errors[0]
+    for plan in plans:
+        enforce(plan.findings, plan.what)

@@ -22,7 +22,7 @@ from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import TO_REPORT, Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId
 from raftctl.config.paths import path_of
-from raftctl.config.reading import read_bytes
+from raftctl.config.reading import as_argument_error, read_bytes
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
@@ -53,6 +53,7 @@ def plan_recovery(
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written,
+        "changed": to is not None and error is None,
     }
     session.output.show(
         "recovery-plan", data, recovery_view(choice, written, is_refused=error is not None), names=[plan.chosen]
@@ -108,14 +109,11 @@ _REPORT_BYTES_MAX = 64 * 1024 * 1024
 
 
 def _read(name: str) -> Report:
-    try:
-        return read_report(read_bytes(path_of(name, "REPORT", code="usage").absolute(), _REPORT_BYTES_MAX), name)
-    except FileNotFoundError as error:
-        raise CtlError("not_found_here", f"there is no file {name}", hint=TO_REPORT) from error
-    except IsADirectoryError as error:
-        raise usage(f"{name} is a directory, not a report", TO_REPORT) from error
-    except OSError as error:
-        raise usage(f"{name} cannot be read: {error.strerror}") from error
+    with as_argument_error(name, TO_REPORT):
+        try:
+            return read_report(read_bytes(path_of(name, "REPORT", code="usage").absolute(), _REPORT_BYTES_MAX), name)
+        except IsADirectoryError as error:
+            raise usage(f"{name} is a directory, not a report", TO_REPORT) from error
 
 
 def _write(path: Path, data: bytes) -> None:

@@ -3,6 +3,10 @@ key's current revision.
 
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
+
+A disk whose log ends at or before the last entry that a recovery kept, or in an earlier term, has no
+committed write that the cluster lacks. After a restore without `--replace`, the logs cannot be compared: the
+disk's writes then need `--unconfirmed`, and its deletions are never repeated.
 """
 
 from __future__ import annotations
@@ -142,6 +146,7 @@ class Planner:
             what=f"{' and '.join(parts)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
             cluster=cluster,
             tier=effect.tier,
+            has_work=bool(effect.written or effect.deleted),
             findings=self._findings(),
             steps=[*self._changes_in_words(), *remarks],
             details={
@@ -185,21 +190,10 @@ class Planner:
         ]
 
     def _changes_in_words(self) -> list[str]:
-        if self._request.after is None:
-            return self._lines(
-                {
-                    Fate.ADDED: "added",
-                    Fate.REPLACED: "overwritten with an older value (--missing skips these)",
-                    Fate.DELETED: "deleted",
-                }
-            )
-        return self._lines(
-            {
-                Fate.ADDED: "added (never in the cluster, or deleted there)",
-                Fate.REPLACED: "overwritten with a newer value",
-                Fate.DELETED: "deleted",
-            }
-        )
+        is_replay = self._request.after is not None
+        added = "added (never in the cluster, or deleted there)" if is_replay else "added"
+        value = "a newer value" if is_replay else "an older value (--missing skips these)"
+        return self._lines({Fate.ADDED: added, Fate.REPLACED: f"overwritten with {value}", Fate.DELETED: "deleted"})
 
     def _remarks(self) -> list[Hint]:
         is_replay = self._request.after is not None

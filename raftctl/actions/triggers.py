@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from raft_engine.common.run_record import RunSummary
 from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
+from raftctl.actions.forced_election import HANDOVERS, force_election
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery_advice import no_leader
@@ -30,29 +32,42 @@ from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import human_seconds, listed, node_list, printable
+from raftctl.text import human_bytes, human_seconds, listed, node_list, printable
 
 UPTO_SNAPSHOT: Final = 0
 """A value of `upto` that means the end of each node's own snapshot."""
 
 
-def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Action:
-    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader."""
+def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
+    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader.
+
+    With `hands_over`, that leader is first asked to hand over.
+    """
     status = reachable_status(observed, node)
     leader = observed.leader
     leads = leader is not None and leader.node_id == node
     disturbs = not pre_vote and leader is not None and not leads
+    hands_over = hands_over and disturbs
+    manner = "" if pre_vote or hands_over else " without a pre-vote"
     tier = Tier.SEVERE if disturbs else Tier.MODERATE
     steps = [f"node {node} campaigns for a term above {observed.term}{'' if pre_vote else ', without a pre-vote'}"]
     if leader is not None and leads:
         steps = [f"node {node} already leads term {leader.term}, and stays the leader"]
+    elif leader is not None and hands_over:
+        steps = [
+            f"node {leader.node_id} leads term {leader.term}, and hands over to node {node}; writes pause for a moment",
+            f"if the handover fails (up to {HANDOVERS} tries), node {node} campaigns without a pre-vote",
+        ]
     elif leader is not None:
         fate = "will be deposed" if disturbs else "stays the leader unless the others have lost contact with it"
         steps.append(f"node {leader.node_id} leads term {leader.term} and {fate}")
+        steps += [f"while clients write, node {node} often loses to a longer log"] if disturbs else []
 
     def send() -> ActionReply:
         expect = expectation(status) if leader is not None else None
         try:
+            if hands_over:
+                return force_election(session, observed, node)
             return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
         except CtlError as error:
             if error.code == "pre_vote_refused" and leader is not None:
@@ -66,6 +81,13 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
                     leader=error.leader,
                     measured=error.measured,
                 ) from error
+            if error.code == "election_lost":
+                error.summary += _who_won(session, observed.term)
+                again = Advice("to let the leader hand over instead", Command("trigger elect", node=node, force=True))
+                error.add_hint(
+                    "a node cannot win while it lacks the newest entries",
+                    again if disturbs and not hands_over else see("status"),
+                )
             raise
 
     def seen(after: Observation) -> str | None:
@@ -74,16 +96,25 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
 
     return Action(
         name="elect",
-        what=f"start an election on node {node} of cluster {observed.cluster}{'' if pre_vote else ' without a pre-vote'}",
+        what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
         node=node,
         requested=requests.Elect(pre_vote),
         tier=Tier.MILD if leads else tier,
+        has_work=not leads,
         cluster=observed.cluster,
         send=send,
         seen=seen,
         findings=[*elect_rules(observed, node), *_foreseen(session, observed, status, pre_vote=pre_vote)],
         steps=steps,
     )
+
+
+def _who_won(session: Session, term: int) -> str:
+    """Return a clause that names the leader of a term after `term`, or "" if none is known."""
+    with suppress(CtlError):
+        if (winner := session.observe_with_leader().leader) is not None and winner.term > term:
+            return f"; node {winner.node_id} now leads term {winner.term}"
+    return ""
 
 
 def _foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
@@ -145,6 +176,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         send=lambda: session.engine.snapshot(node, wait_s=wait_s(session)),
         seen=seen,
         works=builds,
+        has_work=seen(observed) is None,
         steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
     )
 
@@ -158,6 +190,7 @@ def purge_log(
     strict: bool,
     everywhere: bool = False,
     snapshots: bool = False,
+    offers: bool = False,
 ) -> Action:
     """Purge the log of one node.
 
@@ -165,14 +198,13 @@ def purge_log(
         upto: The last entry to delete, or `UPTO_SNAPSHOT`.
         everywhere: The command is for all nodes, so its hints are for all nodes too.
         snapshots: The node takes a snapshot first if its present snapshot ends too early.
+        offers: A person confirms the plan, so it includes a snapshot without which `upto` cannot be reached.
     """
     status = reachable_status(observed, node)
     applied, first = index_of(status.applied), None
-    if (
-        snapshots
-        and not status.stopped
-        and max(index_of(status.snapshot), index_of(status.purged)) < min(upto or applied, applied)
-    ):
+    most = min(upto or applied, applied)
+    is_short = not status.stopped and max(index_of(status.snapshot), index_of(status.purged)) < most
+    if is_short and (snapshots or (offers and (upto != UPTO_SNAPSHOT or not index_of(status.snapshot)))):
         first, status = snapshot(session, observed, node), replace(status, snapshot=status.applied)
     purged, end = index_of(status.purged), index_of(status.snapshot)
     is_end_unknown = upto == UPTO_SNAPSHOT and not end
@@ -190,14 +222,22 @@ def purge_log(
     sent = upto if first is None else goal  # the new snapshot may cover more than the plan names
     behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
     if upto <= purged:
-        steps = [f"node {node}: already purged up to {purged}; nothing to do"]
+        steps = [f"node {node}: already purged up to {purged}; only spare files of the log are deleted"]
     elif behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
+    more = [f"add --snapshot to purge up to {most}"] if is_short and first is None else []
+
+    def send() -> ActionReply:
+        reply = session.engine.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session))
+        parts = [reply.detail + asked * (sent < upto), _freed(reply), *more] if reply.observed else [reply.detail]
+        return replace(reply, requested=reply.requested | {"upto": upto}, detail="; ".join(parts))
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
         reached_index = index_of(now.purged) if now is not None else 0
-        return f"purged up to {reached_index}{asked}" if now is not None and reached_index >= goal else None
+        return (
+            "; ".join([f"purged up to {reached_index}{asked}", *more]) if now is not None and reached_index >= goal else None
+        )
 
     return Action(
         name="purge_log",
@@ -206,15 +246,24 @@ def purge_log(
         requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,
         cluster=observed.cluster,
-        send=lambda: session.engine.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
+        send=send,
         seen=seen,
         findings=[
             *purge_rules(status, upto, strict=strict, everywhere=everywhere),
             *(_foreseen(session, observed, status) if upto > purged else ()),
         ],
         first=first,
-        steps=steps,
+        has_work=goal > purged,
+        steps=[*steps, *more],
     )
+
+
+def _freed(reply: ActionReply) -> str:
+    """Return how much space a purge has given back."""
+    freed = reply.effective.get("freed_bytes")
+    if not isinstance(freed, int):
+        return "freed space unknown (the node does not report it)"
+    return f"freed {human_bytes(freed)}" if freed else "no space freed (only whole log files are deleted)"
 
 
 def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:
@@ -250,7 +299,14 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         return action
     text = f"node {to} already leads term {leader.term}"  # so no request is sent
     reply = replace(action.reply(to, text), observed=True, leader=to, term=leader.term)
-    return replace(action, tier=Tier.MILD, send=lambda: reply, seen=lambda _after: text, steps=[f"{text}: nothing to do"])
+    return replace(
+        action,
+        tier=Tier.MILD,
+        has_work=False,
+        send=lambda: reply,
+        seen=lambda _after: text,
+        steps=[f"{text}: nothing to do"],
+    )
 
 
 def allow_next_revert(session: Session, observed: Observation, to: int, *, allow: bool, ttl_s: float) -> Action:
@@ -282,6 +338,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         node=leader.node_id if leader is not None else None,
         requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
+        has_work=seen(observed) is None,
         cluster=observed.cluster,
         send=lambda: session.engine.allow_next_revert(
             to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader)
@@ -308,6 +365,7 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         node=node,
         requested=requests.Request(),
         tier=Tier.MODERATE if status.stopped else Tier.MILD,
+        has_work=status.stopped,
         cluster=observed.cluster,
         send=lambda: session.engine.start_raft(node),
         seen=seen,

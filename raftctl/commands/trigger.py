@@ -11,37 +11,44 @@ import typer
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.settling import settled_plan
-from raftctl.advice import Command, N, see
+from raftctl.advice import Advice, Command, see
+from raftctl.checks.trigger_rules import best_successor
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, parse_number
+from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option
 from raftctl.config.durations import parse_duration
+from raftctl.config.node_number import parse_number
 from raftctl.errors import CtlError, usage
+from raftctl.output.prompt import is_interactive
 from raftctl.session import Session
 
 
 def elect(
     session: Session,
-    node: Annotated[
-        int | None, node_option("The voter to elect. If there is no leader, the default is the voter with the longest log.")
-    ] = None,
+    node: Annotated[int | None, node_option("The voter to elect; default: the follower that lags least.")] = None,
     pre_vote: Annotated[
-        bool,
+        bool | None,
         typer.Option(
             "--pre-vote/--no-pre-vote",
-            help="Campaign only if the node can win. --no-pre-vote deposes a working leader.",
+            help="Campaign only if the node can win. --no-pre-vote campaigns at once, and often loses while clients write.",
         ),
-    ] = True,
-    force: Annotated[bool, typer.Option("--force", help="The same as --no-pre-vote.")] = False,
+    ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Replace a working leader: by a handover, or by a campaign if that fails.")
+    ] = False,
 ) -> None:
-    """Make a node start an election."""
-    pre_vote = pre_vote and not force
+    """Make a node start an election.
+
+    On a terminal, raftctl offers to replace a working leader. A script, or a command with --yes, needs --force for that.
+    """
     observed = session.observe(full_timeout_for=[node] if node else ())
-    chosen = node or by_default(session, observed, _leader_or_best(observed))
+    replaces = force or (not pre_vote and observed.leader is not None and is_interactive(session.settings))
+    chosen = node or by_default(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
-        other = next(iter(observed.up_without(chosen)), N)
-        why = f"node {chosen} is already the leader, so no election is started; to elect another voter"
-        session.output.warn(why, Command("elect", node=other, force=True))
-    perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
+        others = observed.up_without(chosen)
+        hint = Advice("to elect another voter", Command("trigger elect", node=others[0], force=True)) if others else ""
+        session.output.warn(f"node {chosen} is already the leader, so no election is started", hint)
+    is_raw = pre_vote is False
+    perform(session, [triggers.elect(session, observed, chosen, pre_vote=not (replaces or is_raw), hands_over=not is_raw)])
 
 
 def heartbeat(session: Session) -> None:
@@ -51,23 +58,19 @@ def heartbeat(session: Session) -> None:
 
 def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = False) -> None:
     """Take a snapshot of everything applied so far."""
-    observed = _observe_chosen(session, node, everywhere=everywhere)
-    chosen = _chosen(session, observed, node, everywhere=everywhere)
-    perform(
-        session,
-        [triggers.snapshot(session, observed, one) for one in chosen],
-        triggers.left_out(observed, Command("snapshot")) if everywhere else (),
-    )
+    observed, chosen = _chosen(session, node, everywhere=everywhere)
+    actions = [triggers.snapshot(session, observed, one) for one in chosen]
+    perform(session, actions, triggers.left_out(observed, Command("trigger snapshot")) if everywhere else ())
 
 
-def _upto(text: str) -> int:
-    return triggers.UPTO_SNAPSHOT if text == "snapshot" else parse_number(text, least=1, most=None)
+def _upto(text: str) -> str:
+    return text if text == "snapshot" else str(parse_number(text, least=1, most=None))
 
 
 def purge_log(
     session: Session,
     upto: Annotated[
-        int,
+        str,
         typer.Option(
             "--upto",
             parser=_upto,
@@ -82,18 +85,16 @@ def purge_log(
         bool, typer.Option("--snapshot", help="Take a snapshot first if the last one does not cover --upto.")
     ] = False,
 ) -> None:
-    """Delete log entries that a snapshot covers."""
-    observed = _observe_chosen(session, node, everywhere=everywhere)
-    chosen = _chosen(session, observed, node, everywhere=everywhere)
-    later = Command("purge-log", upto=upto or "snapshot", strict=strict, snapshot=snapshots, yes=True)
-    perform(
-        session,
-        [
-            triggers.purge_log(session, observed, one, upto, strict=strict, everywhere=everywhere, snapshots=snapshots)
-            for one in chosen
-        ],
-        triggers.left_out(observed, later) if everywhere else (),
-    )
+    """Delete log entries that a snapshot covers.
+
+    The disk space is given back. On a terminal, the plan includes a snapshot if one is needed.
+    """
+    index, offers = triggers.UPTO_SNAPSHOT if upto == "snapshot" else int(upto), is_interactive(session.settings)
+    observed, chosen = _chosen(session, node, everywhere=everywhere)
+    later = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
+    plan = partial(triggers.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers)
+    actions = [plan(session, observed, one, index) for one in chosen]
+    perform(session, actions, triggers.left_out(observed, later) if everywhere else ())
 
 
 def transfer_leader(session: Session, to: ToOption = None) -> None:
@@ -121,28 +122,24 @@ def allow_next_revert(
     perform(session, [action])
 
 
-def _observe_chosen(session: Session, node: int | None, *, everywhere: bool) -> Observation:
-    """Poll with a full timeout for the chosen nodes."""
-    if everywhere:
-        return session.observe(full_timeout_for=ALL_NODES)
-    return session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
+def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
+    """Poll the cluster, and choose the nodes to act on: the named node, all running nodes, or the leader.
 
-
-def _chosen(session: Session, observed: Observation, node: int | None, *, everywhere: bool) -> Sequence[int]:
-    """Return the chosen nodes that can be asked.
+    The named nodes get the full timeout.
 
     Raises:
         CtlError: Both `--node` and `--all` were given, there is no leader to use as the default, or no engine
             runs.
     """
-    if everywhere and node is not None:
+    if not everywhere:
+        observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
+        return observed, [node or by_default(session, observed, _leader(observed))]
+    observed = session.observe(full_timeout_for=ALL_NODES)
+    if node is not None:
         raise usage("--node and --all are mutually exclusive")
-    if everywhere:
-        running = [status.node_id for status in observed.statuses if not status.stopped]
-        if not running:
-            raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("status"))
-        return running
-    return [node or by_default(session, observed, _leader(observed))]
+    if running := [status.node_id for status in observed.statuses if not status.stopped]:
+        return observed, running
+    raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("status"))
 
 
 def _leader(observed: Observation) -> int:
@@ -155,10 +152,22 @@ def _leader(observed: Observation) -> int:
     return observed.leader.node_id
 
 
-def _leader_or_best(observed: Observation) -> int:
-    """Return the leader. Without a leader, return the voter with the longest log, which is the likeliest to win."""
+def _candidate(observed: Observation, *, replaces: bool) -> int:
+    """Return the node to elect: the leader, or its best successor if the command `replaces` the leader.
+
+    Without a leader, return the voter with the longest log, which is the likeliest to win.
+
+    Raises:
+        CtlError: No such voter runs.
+    """
     if observed.leader is not None:
-        return observed.leader.node_id
+        leader = observed.leader.node_id
+        others = [voter for voter in observed.membership.voters if voter != leader]
+        if not (replaces and others):
+            return leader
+        if able := observed.up_without(leader) or [*filter(observed.runs, others)]:
+            return best_successor(observed, able)
+        raise CtlError("refused", "no other voter is up to take over leadership", hint=see("status"))
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
     if not voters:
         return _leader(observed)

@@ -15,7 +15,7 @@ from raftctl.actions.action import WAIT_S, Action
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding
 from raftctl.checks.trigger_rules import best_successor
-from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.models import ActionReply, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
 from raftctl.config.settings import Flags
 from raftctl.errors import CtlError
@@ -58,6 +58,7 @@ def poll(
 def session(**flags: bool) -> SimpleNamespace:
     """Return a session that has time to spare, and whose client only notes its calls."""
     client = mock.Mock()
+    client.purge_log.return_value = ActionReply(action="purge_log", node=1)
     deadline = SimpleNamespace(server_wait_s=lambda most_s: most_s)
     return SimpleNamespace(flags=Flags(**flags), deadline=deadline, client=client, engine=client)
 
@@ -240,8 +241,8 @@ def test_a_refused_purge_says_where_the_snapshot_ends(snapshot, words):
 @pytest.mark.parametrize(
     ("given", "advised"),
     [
-        ({}, Command("snapshot", node=1)),
-        ({"everywhere": True}, Command("snapshot", all=True)),
+        ({}, Command("trigger snapshot", node=1)),
+        ({"everywhere": True}, Command("trigger snapshot", all=True)),
         (STOPPED, Command("doctor")),
         ({"fatal": "disk full"}, Command("doctor")),
     ],
@@ -472,14 +473,14 @@ def test_an_effect_is_seen_once_the_node_has_reached_the_goal(name, short, reach
     ],
 )
 def test_a_member_that_is_left_out_has_its_reason(given, words):
-    (left,) = triggers.left_out(poll({3: given}), Command("snapshot"))
+    (left,) = triggers.left_out(poll({3: given}), Command("trigger snapshot"))
     assert words in left.why
 
 
 @pytest.mark.parametrize("stranger", [None, 9])
 def test_only_members_are_left_out(stranger):
     observed = Observation(nodes=(NodeReport(node_id=stranger, management=url(9), error=SILENT), *poll({3: SILENT}).nodes))
-    assert [left.node for left in triggers.left_out(observed, Command("snapshot"))] == [3]
+    assert [left.node for left in triggers.left_out(observed, Command("trigger snapshot"))] == [3]
 
 
 @pytest.mark.parametrize(

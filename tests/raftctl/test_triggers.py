@@ -48,6 +48,7 @@ def test_what_was_seen_is_one_json_document_and_nothing_else(cluster, raftctl, n
     assert (result.document["schema"], result.data["observed"], result.err) == ("raftctl/v1", True, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ALL)
 def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, clock, name):
     cluster.answers(f"/v1/trigger/{name}", cluster.accepted(1, name))
@@ -62,6 +63,7 @@ def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, clock, n
     assert (error["code"], error["exit_code"]) == ("not_observed", 7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("options", "code"), [("", 0), ("--timeout 30s", 7)])
 def test_a_snapshot_is_awaited_as_long_as_it_is_built_unless_a_time_is_named(cluster, raftctl, clock, options, code):
     cluster.answers("/v1/trigger/snapshot", cluster.accepted(1, "snapshot"))
@@ -212,7 +214,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
     assert ["snapshot-covers"] == error["rule_ids"]
     assert "entry 70" in error["message"]
     assert error["measured"]["snapshot-covers"] == {"measured": "node 1 has no snapshot", "threshold": "a snapshot"}
-    assert "raftctl snapshot --node 1" in error["hint"]
+    assert "raftctl trigger snapshot --node 1" in error["hint"]
     assert [] == cluster.mutations
 
 
@@ -224,7 +226,10 @@ def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
 @pytest.mark.parametrize(
     ("upto", "hint"),
     [
-        (70, "add --snapshot, or first run: raftctl snapshot --node 1; without --strict, the log is purged up to entry 50"),
+        (
+            70,
+            "add --snapshot, or first run: raftctl trigger snapshot --node 1; without --strict, the log is purged up to entry 50",
+        ),
         (1000, "node 1 has applied only 100 entries, so no snapshot can cover more; leave out --strict"),
     ],
 )
@@ -233,7 +238,7 @@ def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftct
     assert [] == cluster.mutations
 
 
-LATER = {"snapshot": "snapshot --node 3", "purge-log --upto 40 --yes": "purge-log --upto 40 --yes --node 3"}
+LATER = {"snapshot": "trigger snapshot --node 3", "purge-log --upto 40 --yes": "purge-log --upto 40 --yes --node 3"}
 
 
 @pytest.fixture(params=["dead", "stopped"])
@@ -293,6 +298,7 @@ def test_all_is_refused_where_every_engine_is_stopped(cluster, raftctl, line):
     assert raftctl(f"{line} --all -o json", code=5).error["code"] == "raft_stopped"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prepare", "rule"),
     [
@@ -355,6 +361,7 @@ def test_the_error_for_a_transfer_to_a_learner_says_how_to_promote_it(cluster, r
     assert "raftctl member promote 3" in advised(raftctl("transfer-leader --to 3 --yes -o json", code=5).error)
 
 
+@pytest.mark.slow
 def test_no_leader_is_11(cluster, raftctl, clock):
     cluster.lead(None)
     for line in ("heartbeat", "transfer-leader --to 2 --yes", "allow-next-revert --to 3 --yes --confirm demo"):
@@ -391,7 +398,7 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
     hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
-    assert mentions(hint, "--snapshot", "raftctl snapshot --node 2") is not stopped
+    assert mentions(hint, "--snapshot", "raftctl trigger snapshot --node 2") is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 
@@ -406,6 +413,7 @@ def test_a_strict_purge_reaches_the_end_of_the_snapshot_and_no_further(cluster, 
     assert [request[3]["upto"] for request in cluster.mutations] == ([] if code else [upto])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("acknowledging", "code"), [(2, 0), (3, 7)])
 def test_only_voters_count_for_the_quorum_of_a_heartbeat(cluster, raftctl, clock, acknowledging, code):
     cluster.voters, cluster.learners = [1, 2], [3]
@@ -469,9 +477,19 @@ def test_a_leader_without_a_quorum_is_warned_of(cluster, raftctl, line):
     assert "only 1 of 3" in raftctl(line).err
 
 
-def test_a_second_permission_to_revert_is_warned_of(cluster, raftctl):
-    assert "may revert" not in raftctl("allow-next-revert --to 2 --yes --confirm demo").err
-    assert "node 2 is allowed to rejoin" in raftctl("allow-next-revert --to 3 --yes --confirm demo").err
+def test_a_second_voter_of_three_may_revert_only_with_an_override(cluster, raftctl):
+    line = "allow-next-revert --yes --confirm demo -o json --to"
+    raftctl(f"{line} 2")
+    raftctl(f"{line} 2")
+    assert raftctl(f"{line} 3", code=5).error["rule_ids"] == ["few-reverts"]
+    raftctl(f"{line} 3 --override few-reverts")
+
+
+@pytest.mark.parametrize("nodes", [(2, 4), (4, 2)])
+def test_a_learner_may_revert_beside_a_voter(cluster, raftctl, nodes):
+    cluster.add_learner()
+    first, second = (raftctl(f"allow-next-revert --to {node} --yes --confirm demo").err for node in nodes)
+    assert ("no-other-recovering" in first, "no-other-recovering" in second) == (False, True)
 
 
 @pytest.mark.parametrize(
@@ -495,14 +513,8 @@ def test_a_transfer_needs_another_voter(cluster, raftctl):
     assert "no other voter" in raftctl("transfer-leader --yes", code=5).err
 
 
-def test_force_is_an_election_without_a_pre_vote(cluster, raftctl):
-    raftctl("trigger elect --node 2 --force --yes", code=2)
-    raftctl("trigger elect --node 2 --force --yes --confirm demo")
-    assert [body["pre_vote"] for *_, body in cluster.mutations] == [False]
-
-
 def test_an_election_that_starts_nothing_says_how_to_start_one(cluster, raftctl):
-    assert "raftctl elect --node 2 --force" in raftctl("trigger elect -o json").document["warnings"][0]
+    assert "raftctl trigger elect --node 2 --force" in raftctl("trigger elect -o json").document["warnings"][0]
 
 
 @pytest.mark.parametrize(
@@ -537,3 +549,140 @@ def test_a_stopped_engine_is_started(cluster, raftctl):
     cluster.nodes[3]["state"] = "shutdown"
     raftctl("member start 3 --yes")
     assert cluster.all_run()
+
+
+# -- replacing a working leader --------------------------------------------------------------------
+
+FORCE = "trigger elect --force --yes --confirm demo -o json"
+HANDOVER, CAMPAIGN = "/v1/trigger/transfer-leader", "/v1/trigger/elect"
+
+
+@pytest.fixture
+def types(monkeypatch):
+    """Return a function that gives raftctl a terminal with this answer."""
+
+    def answer(text: str) -> None:
+        monkeypatch.setattr("sys.stdin", Terminal(f"{text}\n"))
+        monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+
+    return answer
+
+
+def test_force_hands_over_to_the_best_follower(cluster, raftctl):
+    cluster.target(2).update(lag=3)
+    raftctl("trigger elect --force --yes", code=2)
+    data = raftctl(FORCE).data
+    assert cluster.paths == [HANDOVER]
+    assert (data["action"], data["node"], data["requested"], data["leader"]) == ("elect", 3, {"pre_vote": False}, 3)
+
+
+@pytest.mark.parametrize(
+    ("failures", "paths", "code"),
+    [
+        (["transfer_timed_out"], [HANDOVER] * 2, 0),
+        (["election_lost", "precondition_failed"], [HANDOVER] * 3, 0),
+        (["target_lagging"] * 3, [*[HANDOVER] * 3, CAMPAIGN], 0),
+        (["target_unreachable"], [HANDOVER, CAMPAIGN], 0),
+        (["precondition_failed"], [HANDOVER], 6),
+        (["transfer_in_progress"], [HANDOVER], 6),
+        (["timed_out"], [HANDOVER], 7),
+    ],
+)
+def test_force_campaigns_only_if_the_handover_has_certainly_failed(cluster, raftctl, clock, failures, paths, code):
+    cluster.answers(HANDOVER, *(problem(409, failure) for failure in failures))
+    raftctl(f"{FORCE} --timeout 2s", code=code)
+    assert cluster.paths == paths
+
+
+def test_force_sends_nothing_more_to_a_node_that_won_late(cluster, raftctl, clock):
+    cluster.answers(HANDOVER, lambda _request: cluster.lead(2, 3) or problem(409, "transfer_timed_out"))
+    assert (raftctl(FORCE).data["leader"], cluster.paths) == (2, [HANDOVER])
+
+
+def test_force_campaigns_without_a_leader(cluster, raftctl):
+    cluster.lead(None)
+    raftctl("trigger elect --force --yes")
+    assert [body for *_, body in cluster.mutations] == [{"pre_vote": False}]
+
+
+def test_force_is_refused_if_no_follower_runs(cluster, raftctl):
+    cluster.down |= dict.fromkeys((2, 3), httpx.ConnectError("refused"))
+    raftctl(FORCE, code=5)
+
+
+def test_a_campaign_warns_that_it_may_lose_and_names_the_winner(cluster, raftctl):
+    line = "trigger elect --node 2 --no-pre-vote --yes --confirm demo"
+    assert "often loses" in raftctl(f"{line} --dry-run").out
+    cluster.answers(CAMPAIGN, lambda _request: cluster.lead(3, 4) or problem(409, "election_lost"))
+    assert "node 3 now leads term 4" in raftctl(line, code=7).err
+
+
+def test_a_lost_campaign_advises_a_handover(cluster, raftctl):
+    cluster.answers(CAMPAIGN, problem(409, "election_lost"))
+    error = raftctl("trigger elect --node 2 --no-pre-vote --yes --confirm demo -o json", code=7).error
+    assert error["hint_commands"] == [["raftctl", "trigger", "elect", "--node", "2", "--force"]]
+
+
+@pytest.mark.parametrize(
+    ("options", "answer", "code", "paths", "leader"),
+    [
+        ("", "demo", 0, [HANDOVER], 2),
+        ("--node 3", "demo", 0, [HANDOVER], 3),
+        ("--no-pre-vote", "demo", 0, [CAMPAIGN], 2),
+        ("", "no", 20, [], 1),
+        ("--yes", "", 0, [CAMPAIGN], 1),
+        ("--no-input", "", 0, [CAMPAIGN], 1),
+        ("--node 3 --pre-vote", "demo", 5, [], 1),
+    ],
+)
+def test_a_person_is_offered_a_new_leader(cluster, raftctl, types, options, answer, code, paths, leader):
+    types(answer)
+    raftctl(f"trigger elect {options}", code=code)
+    assert (cluster.paths, cluster.leader) == (paths, leader)
+
+
+# -- the snapshot and the space of a purge ---------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("options", "snapshot", "answer", "code", "purged"),
+    [
+        ("70", None, "y", 0, 70),
+        ("70", 50, "y", 0, 70),
+        ("70 --strict", 50, "y", 0, 70),
+        ("snapshot", None, "y", 0, 100),
+        ("snapshot", 50, "y", 0, 50),
+        ("70", None, "n", 20, None),
+        ("70 --yes", None, "", 5, None),
+        ("70 --yes", 50, "", 0, 50),
+    ],
+)
+def test_a_person_is_offered_the_snapshot(cluster, raftctl, types, options, snapshot, answer, code, purged):
+    cluster.nodes[1]["snapshot"] = snapshot and log_id(snapshot)
+    types(answer)
+    raftctl(f"purge-log --upto {options}", code=code)
+    assert (cluster.nodes[1]["purged"], bool(cluster.paths)) == (purged and log_id(purged), code == 0)
+
+
+@pytest.mark.parametrize("how", ["--yes", "--yes -o json", "--dry-run"])
+@pytest.mark.parametrize(("upto", "helps"), [("50", False), ("51", True), ("snapshot", True), ("999 --snapshot", False)])
+def test_a_purge_names_the_option_that_would_purge_more(cluster, raftctl, how, upto, helps):
+    assert ("--snapshot" in raftctl(f"purge-log --upto {upto} {how}").out) is helps
+
+
+@pytest.mark.parametrize(
+    ("effective", "words"), [({"freed_bytes": 2**25}, "32"), ({"freed_bytes": 0}, "whole log files"), ({}, "unknown")]
+)
+def test_a_purge_reports_the_freed_space(cluster, raftctl, effective, words):
+    cluster.answers("/v1/trigger/purge-log", cluster.done(1, "purge_log", **effective))
+    assert words in raftctl(LINES["purge-log"]).out
+
+
+def test_a_purge_reports_the_typed_index_as_requested(cluster, raftctl):
+    data = raftctl("purge-log --upto 999 --snapshot --yes -o json").data
+    assert (data["requested"]["upto"], data["effective"]["upto"]) == (999, 100)
+
+
+def test_the_audit_log_gets_the_word_snapshot(cluster, raftctl):
+    raftctl("purge-log --upto snapshot --yes")
+    assert "--upto%20snapshot" in cluster.headers[-1]["x-raft-command"]

@@ -42,7 +42,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     return Action(
         name="add_learner",
         what=f"add {name} to cluster {observed.cluster} as a learner",
-        node=observed.leader.node_id if observed.leader is not None else None,
+        node=observed.leader_id,
         requested=requests.AddEtcdLearner(name, url),
         tier=Tier.MODERATE,
         cluster=observed.cluster,

@@ -81,7 +81,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     if node in learners:
         message = f"node {node} is a learner, which etcd does not defragment"
         raise CtlError("refused", message, hint=Advice("promote it first", Command("member promote", node)))
-    leader = observed.leader.node_id if observed.leader is not None else None
+    leader = observed.leader_id
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
     if not chosen:
@@ -122,9 +122,10 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
     return Action(
         name="clear_alarms",
         what=f"clear the alarms of cluster {observed.cluster}",
-        node=observed.leader.node_id if observed.leader is not None else None,
+        node=observed.leader_id,
         requested=requests.ClearAlarms([{"node": node, "alarm": code} for node, code in alarms]),
         tier=Tier.MODERATE if alarms else Tier.MILD,
+        has_work=bool(alarms),
         cluster=observed.cluster,
         send=lambda: client.clear_alarms(alarms),
         seen=lambda after: None if any(status.alarms for status in after.statuses) else "there is no alarm",
