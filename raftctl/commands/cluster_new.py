@@ -1,5 +1,19 @@
 """cluster new: writes one directory for each machine of a secure cluster, with everything that it
 needs.
+
+When the command is repeated, `ID=HOST` gives that node another host. A list with most of the earlier hosts,
+or with as many hosts as before (at least two), replaces the earlier list. Other hosts are additional machines.
+Settings that were added to a `node.toml` are kept, and a directory with a node's data is never deleted.
+
+raftctl never changes the directory of a node that is already a member. You can therefore correct the host of
+an additional machine only until you add that machine to the cluster. To find out which nodes are members,
+raftctl asks the nodes. If no node reports any members, raftctl still assumes that the cluster exists if the
+context has reached it before or sets `cluster-id`. It assumes the same if a node refuses your credentials, or
+if there is no context and no node answers. The output ends with the next step, which is either `raftctl init`
+or `raftctl member add`.
+
+To change the name of the cluster, delete `certs/` and the machines' directories, run
+`raftctl context remove orders`, and start again.
 """
 
 from __future__ import annotations
@@ -13,7 +27,7 @@ import msgspec
 import typer
 
 from raft_engine.common.tls import is_domain
-from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled, OtherCommand
+from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
@@ -77,7 +91,7 @@ def new(
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
     machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days, "admin")
     check_distinct(machines)
-    folder = folder_at(session, directory)
+    folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
         hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
         if (context := context_of(folder)) and not _members(folder, machines_of(folder), client):
@@ -85,7 +99,7 @@ def new(
             hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
         raise CtlError("refused", f"{folder.path} belongs to cluster {folder.domain}; nothing was written", hint=hint)
     if renew:
-        renew_certificates(session, None, days, directory)
+        renew_certificates(session, None, days, folder.path)
     else:
         _write_machines(session, folder, name, machines, client)
 
@@ -127,24 +141,33 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         nodes = listed(f"{one.node_id} ({one.short})" for one in waiting)
         correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
         view += [session.output.prose(f"Nodes {nodes} are not members yet."), correct]
-    if not session.flags.dry_run:
+    are_services = len({one.host for one in waiting if not one.is_local}) == len(waiting)
+    if not session.flags.dry_run and are_services:
+        apply = Labelled("  ", folder.command(Command("cluster apply", package="wheels")))
+        view += ["", f"Install over ssh{'' if members else ', and form the cluster'} (wheels/ has the package):", apply]
+        view += _last_step(folder, machines, is_formed=True) if members else []
+    elif not session.flags.dry_run:
         shown = [(one, place) for one, place in zip(machines, places, strict=True) if place in written or not written]
         view += ["The steps for the other machines stay the same."] * (len(shown) < len(machines))
-        view += ["", *_copy_and_start(shown), *_last_step(folder, machines, is_formed=bool(members))]
+        view += ["", *_start_by_hand(shown), *_last_step(folder, machines, is_formed=bool(members))]
     items = [
-        {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url}
+        {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url, "changed": one in changed}
         for one, place in zip(machines, places, strict=True)
     ]
-    data = {"cluster": name, "certificates": str(folder.path), "items": items, "removed": [one.node_id for one in dropped]}
+    data = {
+        "cluster": name,
+        "certificates": str(folder.path),
+        "items": items,
+        "removed": [one.node_id for one in dropped],
+        "changed": bool(changed or dropped),
+    }
     session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=places)
 
 
 def _check_is_new(session: Session, name: str) -> None:
     """Refuse to replace a context, and warn if another context has a cluster of this name."""
-    contexts, further = (
-        read_config().contexts,
-        "to add a machine to that cluster, run this command where its certs directory is",
-    )
+    contexts = read_config().contexts
+    further = "to add a machine to that cluster, name its context with -c"
     if name in contexts:
         hint = Advice(Advice(further), "to begin again", Command("context remove", name))
         raise CtlError("refused", f"context {name} already exists; nothing was written", hint=hint)
@@ -235,17 +258,14 @@ def _save_context(
         use_context(name)
 
 
-def _copy_and_start(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
-    """Return the commands that get the nodes running."""
-    copies: list[Part] = [
-        Labelled("  ", OtherCommand("scp -r", place, f"{one.host}:")) for one, place in pairs if not one.is_local
-    ]
+def _start_by_hand(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
+    """Return the commands for nodes that cannot be services, because they are local or share a machine."""
     starts = [
         f"  {EngineCommand('serve', config=(place if one.is_local else Path(place.name)) / SETTINGS_FILE)}"
-        + (" &" if one.is_local else f"   # on {one.host}")
+        + (" &" if one.is_local else f"   # on {one.host}, with a copy of the directory")
         for one, place in pairs
     ]
-    return [*["Copy each directory to its machine:"] * bool(copies), *copies, "Start each node:", *starts]
+    return ["Start each node:", *starts]
 
 
 def _last_step(folder: CertificateFolder, machines: Sequence[Machine], *, is_formed: bool) -> list[Part]:

@@ -9,7 +9,7 @@ import typer
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
-from raftctl.actions.new_cluster import init_rule
+from raftctl.actions.new_cluster import init_rule, replaced_clusters
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.advice import HOST, URL, Advice, Command
@@ -50,6 +50,7 @@ def init(
     ]
     formed = None if abort else _formed(observed, members)
     findings = [init_rule(session, members)] if members and not observed.membership.configs else []
+    replaced = replaced_clusters(session, members) if findings else []
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
@@ -65,15 +66,16 @@ def init(
         name="init",
         what=f"abort the init of cluster {cluster}"
         if abort
-        else f"initialise cluster {cluster} with {node_list(sorted(members))}",
+        else f"initialise cluster {cluster} with {node_list(sorted(members))}" + " again, without its data" * bool(replaced),
         node=observed.statuses[0].node_id,
         requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
-        tier=Tier.MILD,
+        tier=Tier.MODERATE if replaced else Tier.MILD,
+        has_work=formed is None,
         cluster=cluster,
         send=send,
         seen=lambda after: None if after.leader is None else outcome(after.leader.node_id),
         steps=steps,
-        findings=findings,
+        findings=[*findings, *replaced],
     )
     perform(session, [action])
     if not (abort or session.flags.dry_run):
@@ -168,14 +170,13 @@ def runtime_config_get(
             session.output.warn(f"node {who} did not answer: {item['error']}")
     columns = [Column("NODE", right=True), *(Column(name.upper()) for name in _FLAGS), Column("NOTE")]
     names = [item["node"] for item in items if item["node"] is not None]
-    session.output.show("runtime-config", {"items": items}, [Table(columns, rows)], items=items, names=names)
+    session.output.show_items("runtime-config", items, [Table(columns, rows)], names=names)
 
 
 def _flags_of(report: NodeReport) -> dict[str, object]:
     status = report.status
     if status is None:
-        why = report.error.detail if report.error is not None else "no answer"
-        return {"node": report.node_id, **dict.fromkeys(_FLAGS), "error": why}
+        return {"node": report.node_id, **dict.fromkeys(_FLAGS), "error": report.why_no_status}
     flags = {name: getattr(status.runtime_config, name) for name in _FLAGS}
     return {"node": status.node_id, **flags, "error": None}
 
@@ -190,7 +191,7 @@ def runtime_config_set(
 ) -> None:
     """Switch elections, heartbeats or pre-vote on and off.
 
-    The setting lasts until the node restarts. Triggers such as `raftctl elect` work regardless.
+    The setting lasts until the node restarts. Triggers such as `raftctl trigger elect` work regardless.
     """
     flags = dict(map(_parse_flag, setting))
     observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
@@ -213,6 +214,7 @@ def runtime_config_set(
         node=chosen,
         requested=requests.SetRuntimeConfig(**flags),
         tier=Tier.MILD if all(flags.values()) else Tier.MODERATE,
+        has_work=seen(observed) is None,
         cluster=observed.cluster,
         send=lambda: session.engine.set_runtime_config(chosen, flags, wait_s=wait_s(session)),
         seen=seen,

@@ -17,13 +17,14 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import FILE, Advice, Command, EngineCommand
+from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
 from raftctl.checks.rejoin_rules import quorum_stays
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.models import EngineRun
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, is_up, status_if_up
@@ -77,6 +78,7 @@ class RollingRestart(Runbook):
     """The runbook that restarts all nodes, or the chosen nodes."""
 
     name = "rolling-restart"
+    verb: ClassVar[str] = "restart"
     state_type: ClassVar[type[State]] = RestartState
     state: RestartState
 
@@ -98,10 +100,10 @@ class RollingRestart(Runbook):
         for node in order:
             check_driver(session, node, self.params.drivers.get(node, "http"))
         inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
-        steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
+        steps = [restart_sentence(self.verb, node, self.params.drivers.get(node, "http"), observed) for node in order]
         return Plan(
             cluster=observed.cluster,
-            what=f"restart {node_list(order)} of cluster {observed.cluster}",
+            what=f"{self.verb} {node_list(order)} of cluster {observed.cluster}",
             findings=self._rules(observed, lock_holder),
             steps=steps,
             notes=[
@@ -120,7 +122,7 @@ class RollingRestart(Runbook):
         driver = self.params.drivers.get(node, "http")
         return Step(
             name=f"restart-{node}",
-            title=f"Restart node {node} ({driver})",
+            title=f"{self.verb.title()} node {node} ({driver})",
             driver=driver,
             stops=True,
             precheck=partial(self._wait_until_safe_to_stop, node=node),
@@ -137,6 +139,12 @@ class RollingRestart(Runbook):
         unknown = [node for node in self.params.only if node not in members]
         voters = observed.membership.voters
         going = restart_order(observed, self.params.only)
+        check = EngineCommand("check-config", config="node.toml")
+        checks = [
+            site_among(observed.statuses, node).fit(check)
+            for node in going
+            if _with_alarm(observed, [node], "settings_invalid")
+        ]
         findings = [
             finding("target-member", not unknown and bool(going), are("member", members), "all nodes are members"),
             one_leader(observed),
@@ -146,7 +154,7 @@ class RollingRestart(Runbook):
                 not (refused := _with_alarm(observed, going, "settings_invalid")),
                 "; ".join(refused) or "no node reports an invalid node.toml",
                 "every node can start with its node.toml",
-                hint=Advice("correct the file", "to check it", EngineCommand("check-config", config=FILE)),
+                hint=Advice("correct the file", "to check it", *checks),
             ),
             all_healthy(observed),
             no_other_recovering(observed, NO_NODE),
@@ -179,9 +187,7 @@ class RollingRestart(Runbook):
             before = self.state.engine_runs[node] = run.client.status(node).engine_run
             run.save()
         if now is not None and not now.stopped and now.engine_run == before:
-            hand_over(run, node, self.params.timeout_s)
-            wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
-            wait_until_healthy(run, self.params.timeout_s)
+            self._hand_over(run, node)
         if now is None or now.stopped or now.engine_run == before:
             driver = self._driver(run, node)
             driver.stop()
@@ -191,10 +197,15 @@ class RollingRestart(Runbook):
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
         if left := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
-            hint = "correct node.toml, or restart the process with --driver command, local or manual"
+            hint = "correct node.toml, or restart the process with --driver command, ssh, local or manual"
             raise CtlError("not_observed", f"the engine was restarted with its old settings: {left[0]}", hint=hint)
         part = "engine" if status.engine_run.boot_count == before.boot_count else "process"
         return f"the {part} of node {node} was restarted, and has caught up"
+
+    def _hand_over(self, run: Run, node: int) -> None:
+        hand_over(run, node, self.params.timeout_s)
+        wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
+        wait_until_healthy(run, self.params.timeout_s)
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
         if node in self.state.engine_runs and not is_up(run.client, node):
@@ -208,7 +219,8 @@ class RollingRestart(Runbook):
         return {"order": order, "restarted": [node for node in order if f"restart-{node}" in run.progress.done]}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members have caught up."]
+        nodes = node_list(data["restarted"])
+        parts = [f"{self.verb.title()}ed {nodes} of cluster {data['cluster']}. All members have caught up."]
         inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
         if inside:
             parts.append(f"  reloaded:  node.toml of {node_list(inside)} (the processes were not restarted)")
@@ -248,9 +260,9 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
     return RunProgress(facts | {"order": list(dict.fromkeys([*stopped, *order]))}, progress.begun[-1:])
 
 
-def _sentence(node: int, driver: str, observed: Observation) -> str:
+def restart_sentence(verb: str, node: int, driver: str, observed: Observation) -> str:
     first = "transfer leadership, then " if observed.leads(node) else ""
-    return f"{first}restart node {node} ({driver}), and wait until it has caught up"
+    return f"{first}{verb} node {node} ({driver}), and wait until it has caught up"
 
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
@@ -263,7 +275,7 @@ def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]
     if old:
         parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
     if inside:
-        parts.append("to upgrade, restart the process with --driver command, local or manual")
+        parts.append("to upgrade, restart the process with --driver command, ssh, local or manual")
     return parts
 
 

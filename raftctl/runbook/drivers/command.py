@@ -1,7 +1,7 @@
 """The driver `command`: stops, wipes and starts a node with commands from the context.
 
 A command is a template that is split into words like in a shell, but run without one. The
-placeholders are `{node}`, `{cluster}`, `{recover_until}`, `{reason}`, `{expect_boot}` and
+placeholders are `{node}`, `{host}`, `{cluster}`, `{recover_until}`, `{reason}`, `{expect_boot}` and
 `{retired}`; a doubled brace is a brace. `ssh` and `sh -c` get values quoted for their shell. The
 output is shown, and an exit status other than 0 is a failure. After the time limit the command is
 killed with its children. The effect of a stop or start is checked at the node itself.
@@ -41,7 +41,7 @@ SEEN_S: Final = 60.0
 """The time limit for the node to show the effect of a command. A start needs time to replay the log."""
 _NAMES: Final = frozenset(
     {
-        *("node", "cluster", "recover_until", "reason", "expect_boot", "retired"),
+        *("node", "host", "cluster", "recover_until", "reason", "expect_boot", "retired"),
         *("name", "initial_cluster", "member_id"),  # the placeholders for a member of etcd
     }
 )
@@ -146,19 +146,19 @@ def run_words(
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                env=_environment(words[0]),
+                env=environment_for(words[0]),
             )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
     output, in_time = _watch(process, poll(limit_s), report)
     if not in_time:
-        raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{_tail(output)}")
+        raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{last_lines(output)}")
     if process.returncode != 0:
-        raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{_tail(output)}")
+        raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{last_lines(output)}")
     return output
 
 
-def _environment(program: str) -> dict[str, str]:
+def environment_for(program: str) -> dict[str, str]:
     """Return the environment of a command. raftctl's secrets are passed on only if the program is raftctl itself."""
     is_ours = os.path.basename(program) == "raftctl"  # noqa: PTH119 (a word of a command)
     hidden = () if is_ours else [f"RAFTCTL_{name}" for name in SECRETS]
@@ -178,7 +178,7 @@ def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], report: 
             return lines.end(), True
     finally:
         if process.poll() is None:
-            _end(process)
+            kill(process)
 
 
 class CommandDriver:
@@ -197,7 +197,9 @@ class CommandDriver:
         report: Callable[[str], None],
         *,
         wipes: bool = True,
+        host: str = "",
     ) -> None:
+        self.host = host
         self._client = client
         self._node = node
         self._cluster = cluster
@@ -207,8 +209,9 @@ class CommandDriver:
         self._limit_s = time_limit_s(entry)
         self.undoes_wipes = entry.restore is not None
         check_templates(entry, node, wipes=wipes)
-        if any("{cluster}" in (getattr(entry, verb) or "") for verb in _EXAMPLES):
-            check_harmless(cluster, "the cluster's name", f"commands of node {node}")
+        for name, value in (("cluster", cluster), ("host", host)):
+            if any(f"{{{name}}}" in (getattr(entry, verb) or "") for verb in _EXAMPLES):
+                check_harmless(value, f"the {name}'s name", f"commands of node {node}")
 
     def check(self) -> None:
         if self._entry.check is not None:
@@ -239,9 +242,11 @@ class CommandDriver:
             CtlError: `command_failed` if the command fails. The message has the exit status and the last
                 lines.
         """
-        where = f"{verb} of node {self._node}"
-        values = {"node": self._node, "cluster": self._cluster} | dict(more or {})
-        return run_words(verb_words(self._entry, self._node, verb, values), where, self._limit_s, self._poll, self._report)
+        return run_words(self._words(verb, more), f"{verb} of node {self._node}", self._limit_s, self._poll, self._report)
+
+    def _words(self, verb: str, more: Mapping[str, object] | None) -> list[str]:
+        values = {"node": self._node, "host": self.host, "cluster": self._cluster, **(more or {})}
+        return verb_words(self._entry, self._node, verb, values)
 
     def _until(self, *, runs: bool) -> None:
         otherwise = f"node {self._node} has not {'started' if runs else 'stopped'} after {human_seconds(SEEN_S)}"
@@ -292,7 +297,7 @@ class _Lines:
         self._report(printable(text))
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def kill(process: subprocess.Popen[bytes]) -> None:
     """Kill a command and its children, which form a session of their own."""
     for how in (signal.SIGTERM, signal.SIGKILL):
         with contextlib.suppress(ProcessLookupError):
@@ -302,6 +307,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
             return
 
 
-def _tail(output: str) -> str:
+def last_lines(output: str) -> str:
+    """Return the end of a command's output, as the end of a message."""
     lines = output.strip().splitlines()[-_TAIL_LINES:]
     return f": {' | '.join(map(printable, lines))}" if lines else ""

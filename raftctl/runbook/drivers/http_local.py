@@ -151,8 +151,8 @@ class LocalDriver:
         self._sandbox.start(self._node)
         again = self._poll(START_STOP_S)
         while not is_up(self._client, self._node):
+            self._sandbox.check_alive([self._node])
             if not again():
-                self._sandbox.check_alive([self._node])
                 raise CtlError("not_observed", f"the process of node {self._node} was started, but does not answer")
 
 

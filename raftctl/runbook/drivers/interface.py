@@ -3,6 +3,7 @@
     http      asks the endpoint of the node, which stays up while the engine is stopped
     local     stops and starts a process of the local cluster of `raftctl dev`
     command   runs commands from the context (`runbook/drivers/command.py`)
+    ssh       runs built-in commands for the shipped systemd unit (`runbook/drivers/ssh.py`)
     manual    asks a person, and waits for the effect (`runbook/drivers/manual.py`)
 
 Rules:

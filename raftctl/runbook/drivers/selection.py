@@ -19,6 +19,7 @@ from raftctl.runbook.drivers.command import CommandDriver, check_templates, warn
 from raftctl.runbook.drivers.http_local import HttpDriver, LocalDriver
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder
 from raftctl.runbook.drivers.manual import ManualDriver
+from raftctl.runbook.drivers.ssh import SshDriver
 from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.session import Session
@@ -70,6 +71,12 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
         check_commands_are_ours()
         warn_of_templates(session.output, session.settings.node(node), node)
     return name
+
+
+def process_driver(session: Session, node: int) -> str:
+    """Return the driver that starts a node's process, or `http` if there is none. A local cluster always has one."""
+    name, sandbox = session.settings.node(node).driver, sandbox_of(session.settings.context_or_none)
+    return "local" if name == "http" and sandbox is not None else name
 
 
 def with_driver(command: Command, names: Iterable[str]) -> Command:
@@ -143,20 +150,22 @@ class _Guarded:
 
 
 def _unguarded(run: Run, node: int, name: str, cluster: str, limit_s: float, *, wipes: bool) -> Driver:
-    def report(line: str) -> None:
-        run.output.note(f"      | {line}")
-
     match name:
         case "local":
             return LocalDriver(_sandbox(run.session), run.session.engine, node, run.poll)
         case "command":
             check_commands_are_ours()
-            return CommandDriver(run.client, node, cluster, run.session.settings.node(node), run.poll, report, wipes=wipes)
+            entry = run.session.settings.node(node)
+            return CommandDriver(run.client, node, cluster, entry, run.poll, run.quote, wipes=wipes, host=run.host_of(node))
+        case "ssh":
+            return SshDriver(run, node, cluster)
         case "manual":
-            return ManualDriver(run.client, node, run.poll, run.output.say, limit_s, partial(run.poll, guarded=True))
+            return ManualDriver(
+                run.client, node, run.poll, run.output.say, limit_s, partial(run.poll, guarded=True), site=run.site_of(node)
+            )
         case _:
             retry_s = min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S))
-            return HttpDriver(run.session.engine, node, cluster, run.poll, report, retry_s)
+            return HttpDriver(run.session.engine, node, cluster, run.poll, run.quote, retry_s)
 
 
 def _sandbox(session: Session) -> Path:

@@ -1,0 +1,69 @@
+"""cluster apply: installs, updates and upgrades the machines of a cluster over ssh."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from raftctl.advice import HOST, NAME, Advice, Command
+from raftctl.command_table import instead_on_etcd
+from raftctl.commands.credential_steps import folder_at, other_context
+from raftctl.commands.options import CertDirOption
+from raftctl.config.paths import path_of
+from raftctl.config.settings import Engine, Settings
+from raftctl.credentials.folder_choice import choose_folder
+from raftctl.credentials.machines import machines_in_use
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError
+from raftctl.runbook.apply.planning import ApplyParams
+from raftctl.runbook.apply.runbook import Apply
+from raftctl.runbook.outcome import reporting
+from raftctl.runbook.runner import start
+from raftctl.session import Session
+
+_BACK_S: Final = 120.0
+
+
+@timeout_means(_BACK_S, "How long to wait for each node to come back")
+def apply(
+    session: Session,
+    package: Annotated[
+        Path | None, typer.Option("--package", metavar="PATH", help="Install this wheel, or directory of wheels.")
+    ] = None,
+    backups_on: Annotated[
+        str | None, typer.Option("--backups-on", metavar="NODE", help="Run daily backups on this node, or on none.")
+    ] = None,
+    repairs_on: Annotated[
+        str | None, typer.Option("--repairs-on", metavar="NODE", help="Run automatic repairs on this node, or on none.")
+    ] = None,
+    no_init: Annotated[bool, typer.Option("--no-init", help="Leave new nodes empty, for a restore.")] = False,
+    directory: CertDirOption = None,
+) -> None:
+    """Install or update the nodes on their machines, over ssh.
+
+    Each machine gets its settings, certificates and tokens, and runs its node under systemd. A new cluster is
+    formed. Nodes that need a restart get it one at a time. The command may be repeated.
+    """
+    with reporting(session):
+        if session.settings.engine is Engine.ETCD:
+            raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
+        folder = folder_at(session, directory)
+        if not folder.node_ids():
+            hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
+            raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
+        if not (session.flags.context or session.flags.endpoint):  # the directory decides, as it does for `token`
+            if other := other_context(folder):
+                session.switch_context(other["c"])
+            choose_folder(Settings(session.flags.but(context=session.settings.context_name)), folder.path)
+        known = {"none": 0} | {one.place[0]: one.node_id for one in machines_in_use(folder)}
+        typed = {"backups": backups_on, "repairs": repairs_on}
+        params = ApplyParams(
+            directory=str(folder.path.absolute()),
+            package=str(path_of(str(package), "--package", code="usage").absolute()) if package else "",
+            timers={name: known[on] if on in known else session.node_id(on) for name, on in typed.items() if on is not None},
+            may_init=not no_init,
+            timeout_s=session.timeout_s,
+        )
+    start(session, Apply(params))

@@ -1,0 +1,145 @@
+"""What `cluster apply` sends to the machines, and the call that runs the installer on them."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import importlib.resources
+import re
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raft_engine.common.installer import MODULES
+from raft_engine.common.installer.machine import Report, Request
+from raft_engine.common.installer.software import release_of
+from raftctl.client.parallel import ParallelCalls
+from raftctl.cluster.observation import Observation
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.reading import read_bytes, read_text
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_folder import SETTINGS_FILE, machine_in
+from raftctl.credentials.machines import machines_in_use
+from raftctl.errors import CtlError, usage
+from raftctl.runbook.drivers.remote import run_on
+from raftctl.text import printable
+
+LIMIT_S: Final = 900.0
+"""The time limit for one machine, which may download packages, move data and replay a log."""
+_WHEEL_BYTES_MAX: Final = 256 * 1024 * 1024
+_FIND_PYTHON: Final = """
+PATH=$PATH:/usr/sbin
+for python in "$(dirname "$(readlink -m "$RAFT_INSTALL_ROOT/usr/local/bin/raft-engine")")/python" \\
+        "$RAFT_INSTALL_ROOT/usr/bin/python3" python3 /usr/bin/python3.1[0-9]; do
+    "$python" -I -c 'import tomllib' 2>/dev/null && exec "$python" -I -c "$1"
+done
+echo '"the machine has no Python 3.11 or later; install it together with its module venv"'
+"""
+_LOAD: Final = """
+import json, sys, types
+sources, request = json.load(sys.stdin.buffer)
+for name, source in sources.items():
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(source, name, "exec"), vars(module))
+print(module.answer(request))
+"""
+
+
+class Package(NamedTuple):
+    """The wheels of `--package` in Base64, and the name of their environment, which changes with their content."""
+
+    environment: str
+    wheels: dict[str, str]
+
+
+def read_package(path: Path) -> Package:
+    """Return a wheel, or the wheels in a directory. Of several versions of raftctl, only the latest counts."""
+    files = sorted(path.glob("*.whl")) if path.is_dir() else [path]
+    own = {file: found[1] for file in files if (found := re.fullmatch(r"raftctl-([\w.+]+)-.+\.whl", file.name))}
+    if not own:
+        hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."
+        raise usage(f"--package: {path} is neither a wheel of raftctl nor a directory with one", hint)
+    version = max(own.values(), key=release_of)
+    files = [file for file in files if own.get(file, version) == version]
+    try:
+        wheels = {file.name: base64.b64encode(read_bytes(file, _WHEEL_BYTES_MAX)).decode() for file in files}
+    except OSError as error:
+        raise usage(f"--package: {error.filename or path} cannot be read: {error.strerror}") from error
+    return Package(f"raft-{version}-{digest_of(wheels)[:8]}", wheels)
+
+
+def digest_of(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value)).hexdigest()
+
+
+def host_in(url: str) -> str:
+    return (host_and_port(url) or (url,))[0]
+
+
+def urls_of(folder: CertificateFolder, observed: Observation, endpoints: Sequence[str]) -> dict[int, str]:
+    """Return the URL of each member, and of each machine that waits to become one."""
+    urls = {node: address.management for node, address in observed.membership.nodes.items()}
+    last = max(urls, default=0)
+    for one in machines_in_use(folder):
+        may_have_moved = one.node_id in urls and f"node-{one.node_id}" in folder.machines
+        if may_have_moved or (one.node_id not in urls and (one.node_id > last or one.url in endpoints)):
+            urls[one.node_id] = one.url
+    if len({*map(host_in, urls.values())}) < len(urls):
+        hint = "give each node a machine of its own; to reuse a member's machine, remove that member first"
+        raise CtlError("refused", "two nodes have the same host, but a machine runs one service", unchanged=True, hint=hint)
+    return dict(sorted(urls.items()))
+
+
+def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
+    """Return the files for a node. If its directory is gone, its machine keeps the files that are missing here."""
+    stem = f"node-{node}"
+    paths = [folder.certificate("ca"), folder.tokens_file]
+    if folder.key(stem).exists():
+        paths += [folder.certificate(stem), folder.key(stem)]
+    if (place := folder.machines.get(stem)) is not None:
+        paths.append(place / SETTINGS_FILE)
+        if (machine := machine_in(place)) is None or machine.node_id != node:
+            raise CtlError("config", f"{paths[-1]} is not TOML with the id and addresses of node {node}", hint="correct it")
+    try:
+        return {path.name: read_text(path) for path in paths}
+    except OSError as error:
+        raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
+
+
+def deliver(
+    urls: Mapping[int, str], requests: Mapping[int, Request], while_waiting: Callable[[], object] = lambda: None
+) -> tuple[dict[int, Report], dict[int, CtlError]]:
+    """Run the installer on several machines at once. Return the reports, and the errors of the other machines."""
+    sources = {name: _source(name) for name in MODULES}
+    inputs = {node: msgspec.json.encode([sources, request]) for node, request in requests.items()}
+    decoder = msgspec.json.Decoder(Report | str)
+
+    def ask(node: int) -> Report | CtlError:
+        host, words = host_in(urls[node]), ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]
+        try:
+            done = run_on(host, words, f"install of node {node}", stdin=inputs[node], limit_s=LIMIT_S)
+            reply = decoder.decode(done.stdout)
+        except CtlError as error:
+            return error
+        except msgspec.MsgspecError:
+            reply = "the installer sent no report"
+        if isinstance(reply, Report):
+            return reply
+        return CtlError("command_failed", f"node {node} on {host}", reasons=[printable(reply)])
+
+    calls, answers = ParallelCalls(ask), dict[int, Report | CtlError]()
+    calls.add([*requests])
+    while len(answers) < len(requests):
+        if (came := calls.next(within_s=1.0)) is None:
+            while_waiting()
+        else:
+            answers[came[0]] = came[1]
+    reports = {node: one for node in requests if isinstance(one := answers[node], Report)}
+    return reports, {node: one for node in requests if isinstance(one := answers[node], CtlError)}
+
+
+def _source(module: str) -> str:
+    package, _, name = module.rpartition(".")
+    return (importlib.resources.files(package) / f"{name}.py").read_text("utf-8")

@@ -1,0 +1,48 @@
+"""Compares what a node reports with what `cluster apply` has installed on its machine."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from raft_engine.common.certificates import utc
+from raft_engine.common.installer.machine import Report
+from raft_engine.common.token_lines import tag_of
+from raftctl.cluster.models import NodeSettings
+from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
+from raftctl.errors import CtlError
+from raftctl.session import Session
+
+_NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
+
+
+def outdated_settings(report: Report, reported: NodeSettings | CtlError) -> list[str]:
+    """Return the tuning that a node has not taken from its node.toml. Nodes rewrite paths and addresses."""
+    used = reported.settings if isinstance(reported, NodeSettings) else {}
+    tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage."))}
+    return [name for name, value in tuning.items() if type(used.get(name)) is type(value) and used[name] != value]
+
+
+def why_not_applied(session: Session, folder: CertificateFolder, node: int, url: str, report: Report) -> str:
+    """Return what the node does not report as intended, or "". A new connection proves that its certificate works."""
+    with closing(session.engine_at([url])) as client:
+        status = client.statuses_at([url])[url]
+        if isinstance(status, CtlError):
+            return f"cannot be asked: {status.message}"
+        if (status.cluster.lower(), status.node_id) != (folder.domain, node):
+            return f"is not the node that answers at {url}"
+        settings = client.settings([node], tag_of(folder.tokens()))[node]
+    if isinstance(settings, CtlError):
+        return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
+    if alarm := next((alarm for alarm in status.alarms if alarm.code in _NOT_LOADED), None):
+        return f"reports: {alarm.detail}"
+    own = certificates_in(path)[:1] if (path := folder.certificate(f"node-{node}")).exists() else ()
+    used = (*status.tls.authorities, status.tls.certificate) if status.tls else ()
+    authorities = certificates_in(folder.certificate("ca"))
+    wanted = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *own)}
+    if wanted != {(one.subject, one.not_before, one.not_after) for one in (used if own else used[:-1])}:
+        return f"does not use the certificates of {folder.path}"
+    if report.needs_restart:
+        return ""  # the caller reports that
+    if names := outdated_settings(report, settings):
+        return f"does not use the new {', '.join(names)}"
+    return f"runs version {status.version}, not {report.version}" if status.version != report.version else ""

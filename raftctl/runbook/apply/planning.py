@@ -1,0 +1,205 @@
+"""The plan of `cluster apply`: what each machine gets, and what must wait for a better day.
+
+A revocation must not depend on a healthy cluster, and neither must the machine that replaces a dead one. So a plan
+with such urgent work leaves out the machines that fail, and postpones restarts that would be unsafe. It is refused
+only if it is the first installation, or if it is an upgrade that cannot be completed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from raft_engine.common.installer.machine import Report
+from raft_engine.common.installer.timers import TIMERS
+from raftctl.advice import NODE, Advice, Command, Hint
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, refusal, with_overrides
+from raftctl.checks.member_rules import no_lock
+from raftctl.cluster.observation import Observation
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart, restart_order
+from raftctl.runbook.framework import Plan
+from raftctl.session import Session
+from raftctl.text import listed, node_list, printable
+
+
+class ApplyParams(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of `cluster apply`. `timers` has the node for each timer that was named, or 0 to remove it."""
+
+    directory: str
+    package: str = ""
+    timers: dict[str, int] = {}
+    may_init: bool = True
+    timeout_s: float
+
+
+class ApplyState(RestartState, kw_only=True):
+    """What the plan has decided, and what the run has found.
+
+    Attributes:
+        urls: The nodes whose machines the run works on.
+        endpoints: The URLs of the members, for the timers.
+        digest: The digest of the files and the package that the plan was made for.
+        starts: The nodes whose service is started.
+        new_tokens: The timers whose token is replaced or removed.
+        changes: The planned changes of each machine.
+        left: Why a node is not as intended.
+    """
+
+    urls: dict[int, str] = msgspec.field(default={})
+    endpoints: list[str] = msgspec.field(default=[])
+    environment: str = ""
+    digest: str = ""
+    starts: list[int] = msgspec.field(default=[])
+    new_tokens: list[str] = msgspec.field(default=[])
+    forms: bool = False
+    changes: dict[int, list[str]] = msgspec.field(default={})
+    left: dict[int, str] = msgspec.field(default={})
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.changes or self.new_tokens or self.forms or self.order)
+
+    def rolling_restart(self, timeout_s: float) -> RollingRestart:
+        """Return the runbook whose rules and steps restart the nodes."""
+        runbook = RollingRestart(
+            RestartParams(only=self.order, drivers=dict.fromkeys(self.order, "ssh"), timeout_s=timeout_s)
+        )
+        runbook.state = self
+        return runbook
+
+
+@dataclass(frozen=True)
+class Survey:
+    """The results of a dry run on every machine, from which plans are made. `state` is what the machines were asked for."""
+
+    params: ApplyParams
+    folder: CertificateFolder
+    state: ApplyState
+    reports: Mapping[int, Report]
+    errors: Mapping[int, CtlError]
+
+    @property
+    def _is_urgent(self) -> bool:
+        return any(one.changes_credentials or one.starts for one in self.reports.values())
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        reports = self.reports
+        state = msgspec.structs.replace(
+            self.state,
+            urls={node: self.state.urls[node] for node in reports},
+            starts=[node for node, one in reports.items() if one.starts],
+            forms=self.state.forms and not any(one.has_data for one in reports.values()),
+            new_tokens=[name for name in self.params.timers if self._needs_token(name)],
+            changes={node: one.changes for node, one in reports.items() if one.changes},
+            left={node: error.message for node, error in self.errors.items()},
+        )
+        findings = [self._machines_ready(observed, forms=state.forms), self._stays_revoked()]
+        steps: list[Hint] = [self._token_sentence(name) for name in state.new_tokens]
+        steps += _grouped("on", state.changes)
+        steps += [f"form the cluster with {node_list([*self.state.urls])}"] * state.forms
+        rules, restarts = self._restarts(session, observed, lock_holder, state)
+        return Plan(
+            cluster=state.cluster,
+            what=f"update the machines of cluster {state.cluster}",
+            findings=[*findings, *rules],
+            steps=[*steps, *restarts, "check that each node uses its version, settings, certificate and tokens"],
+            notes=self._notes(),
+            tier=Tier.MODERATE if state.has_work else Tier.MILD,
+            has_work=state.has_work,
+            state=state,
+        )
+
+    def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
+        errors = self.errors
+        measured = troubles(self.reports, errors)
+        hint = Advice(*(error.hint for error in errors.values()))
+        if forms and any(error.code in {"unreachable", "login_failed"} for error in errors.values()):
+            hint = Advice(hint, "if a host is mistyped, run `cluster new` again with the right hosts")
+        found = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
+        spoils_upgrade = self.params.package and not (self._is_urgent and not any(map(observed.status, errors)))
+        is_needed = forms or spoils_upgrade or not self.reports or errors.keys() & self.params.timers.values()
+        return found if is_needed else _as_warning(found)
+
+    def _stays_revoked(self) -> Finding:
+        back = sorted({name for one in self.reports.values() for name in one.revoked})
+        measured = printable(f"the {listed(back)} may have been revoked") if back else "none returns"
+        hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+        return finding("stays-revoked", not back, measured, "no removed credential returns", hint=hint, overridable=True)
+
+    def _restarts(
+        self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
+    ) -> tuple[Sequence[Finding], Sequence[Hint]]:
+        """Enter the nodes to restart into `state`, and return the rules and sentences of the restarts."""
+        due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
+        state.order = [node for node in restart_order(observed, ()) if node in due]
+        state.stops_writes = len(observed.membership.voters) < 3
+        if not state.order:  # a repeated command keeps its overrides
+            writes = finding("writes-go-on", True, "no node is restarted", "at least 3 voters", overridable=True)
+            return [one for one in (writes, no_lock(observed, NO_NODE, None)) if one.rule in session.flags.override], []
+        plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
+        returning = {node for node in state.starts if self.reports[node].has_data}
+        # The survey has checked the new settings, and each restart waits for the nodes that the run starts.
+        covered = {"settings-valid", *["all-healthy"] * bool(returning and returning >= {*observed.down})}
+        rules = [one for one in plan.findings if one.rule not in covered]
+        overrides = [one.rule for one in rules if one.rule in session.flags.override]
+        if self._is_urgent and refusal(with_overrides(rules, overrides), ""):
+            state.order = []
+            return [*map(_as_warning, rules)], []
+        return rules, [
+            Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
+        ]
+
+    def _works(self, timer: str, node: int) -> bool:
+        """Return whether a node has the timer, with a valid token."""
+        valid = {line.digest.hex() for line in self.folder.tokens()}
+        return node in self.reports and self.reports[node].timers.get(timer) in valid
+
+    def _has_token(self, timer: str) -> bool:
+        return any(line.name == TIMERS[timer].owner for line in self.folder.tokens())
+
+    def _needs_token(self, timer: str) -> bool:
+        return not self._works(timer, node) if (node := self.params.timers[timer]) else self._has_token(timer)
+
+    def _token_sentence(self, name: str) -> str:
+        timer, node = TIMERS[name], self.params.timers[name]
+        parts = [f"remove the token of {timer.owner}"] * self._has_token(name)
+        parts += [f"add a new {timer.role} token of {timer.owner}, whose secret only node {node} gets"] * bool(node)
+        return f"here and on every node: {'; '.join(parts)}"
+
+    def _notes(self) -> list[Advice]:
+        notes = _grouped("edits that stay on", {node: one.kept for node, one in self.reports.items()})
+        for timer in (name for name in TIMERS if name not in self.params.timers):
+            is_expected = self._has_token(timer) or any(timer in one.timers for one in self.reports.values())
+            if is_expected and not any(self._works(timer, node) for node in self.reports):
+                command = self.folder.command(Command("cluster apply").with_options(**{f"{timer}_on": NODE}))
+                notes.append(Advice(f"no working timer for {timer} was found; to install one", command))
+        return notes
+
+
+def troubles(reports: Mapping[int, Report], errors: Mapping[int, CtlError]) -> str:
+    """Return what went wrong on the machines, or "". A cause that several machines share is named once."""
+    causes = {node: list(error.reasons) or [error.message] for node, error in errors.items()}
+    causes |= {node: report.problems for node, report in reports.items()}
+    return "; ".join(f"{nodes}: {text}" for nodes, texts in _by_nodes(causes).items() for text in texts)
+
+
+def _grouped(heading: str, changes: Mapping[int, Sequence[str]]) -> list[Advice]:
+    """Return the changes, one on each line, below the nodes that have them in common."""
+    return [Advice(f"{heading} {nodes}:", *lines) for nodes, lines in _by_nodes(changes).items()]
+
+
+def _by_nodes(texts: Mapping[int, Sequence[str]]) -> dict[str, list[str]]:
+    """Return each text once, under a key such as "nodes 1 and 3"."""
+    groups: dict[str, list[str]] = {}
+    for text in dict.fromkeys(text for own in texts.values() for text in own):
+        groups.setdefault(node_list([node for node, own in texts.items() if text in own]), []).append(printable(text))
+    return groups
+
+
+def _as_warning(found: Finding) -> Finding:
+    return msgspec.structs.replace(found, verdict=Verdict.WARN) if found.verdict.refuses else found

@@ -1,0 +1,280 @@
+"""The steps of `cluster apply`: install on all machines at once, form the cluster, restart one node at a time, and check.
+
+Installed files are never taken back: that could bring back a revoked credential, or start an earlier version on
+converted data. The machines show what is left to do, so a repeated command makes a new plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from raft_engine.common.installer.machine import Report, Request
+from raft_engine.common.installer.timers import TIMERS
+from raft_engine.common.run_record import RunProgress
+from raft_engine.common.service_layout import SERVICE
+from raftctl.actions.action import WAIT_S
+from raftctl.actions.new_cluster import init_rule, replaced_clusters
+from raftctl.advice import FILE, NO_ADVICE, NODE, Advice, Command
+from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.cluster.models import Address
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.config.editing import change_context
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.tokens import TOKENS_FILE, new_token
+from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.render import Part
+from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
+from raftctl.runbook.apply.evidence import outdated_settings, why_not_applied
+from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts, State
+from raftctl.runbook.steps.goal import reach
+from raftctl.runbook.steps.node_outage import wait_until_healthy
+from raftctl.runbook.takeover import current_run
+from raftctl.session import Session
+from raftctl.text import node_list
+
+_LOADED_S: Final = 30.0
+"""The time limit for the nodes to load their files."""
+
+
+class Apply(Runbook):
+    """The runbook that makes the machines what the certificate directory and the package describe."""
+
+    name = "cluster-apply"
+    state_type: ClassVar[type[State]] = ApplyState
+    state: ApplyState
+    rolled_back = "no further node was restarted; the installed files and versions stay"
+
+    def __init__(self, params: ApplyParams) -> None:
+        self.params: ApplyParams = params
+        self._folder = CertificateFolder(Path(params.directory))
+        timers = {f"{name}_on": node or "none" for name, node in params.timers.items()}
+        typed = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
+        self.command = self._folder.command(typed.with_options(**timers))
+        self._survey: Survey | None = None
+        self._next = NO_ADVICE
+
+    @property
+    def goal(self) -> str:
+        """A run replaces every unfinished one, also one with a package that did not work."""
+        return self.name
+
+    @property
+    def needs_nodes(self) -> bool:
+        return False
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> None:
+        """Start anew."""
+
+    def takes_lock(self, facts: Facts, observed: Observation) -> bool:
+        """Only restarts need the lock. It is also taken from an unfinished run, so that it gets released."""
+        return bool(facts.get("order") or (facts.get("took_over") and observed.leader))
+
+    @cached_property
+    def _package(self) -> Package:
+        return read_package(Path(self.params.package)) if self.params.package else Package("", {})
+
+    def _digest(self) -> str:
+        """Return the digest of all that may be sent, except the tokens that the run creates."""
+        own = {TIMERS[name].owner for name in self.params.timers}
+        files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
+        return digest_of([self._package.environment, files, [one for one in self._folder.tokens() if one.name not in own]])
+
+    def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
+        return Request(
+            cluster=self.state.cluster,
+            node=node,
+            environment=self.state.environment,
+            endpoints=self.state.endpoints,
+            files=files_of(self._folder, node) if with_files else {},
+            wheels=self._package.wheels if with_files else {},
+            timers={name: on == node for name, on in self.params.timers.items() if with_timers},
+            starts=with_files and node in self.state.starts,
+            is_member=self.state.urls[node] in self.state.endpoints,
+        )
+
+    # -- the plan ----------------------------------------------------------------------------------
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        self._survey = self._survey or self._try_machines(session, observed, lock_holder)
+        return self._survey.plan(session, observed, lock_holder)
+
+    def _try_machines(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
+        urls, members = urls_of(self._folder, observed, session.settings.endpoints), observed.membership.members
+        if unknown := sorted({*self.params.timers.values()} - {0, *urls}):
+            raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
+        is_known = members or replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()})
+        ran_here = any((place / "data/log").exists() for place in self._folder.machines.values())
+        other = current_run(session, observed)
+        is_locked = lock_holder is not None and "no-lock" not in session.flags.override
+        held = other.nodes if other and (is_locked or self.name not in other.id) else ()
+        self.state = ApplyState(
+            cluster=observed.cluster or session.settings.context_name or self._folder.domain,
+            urls=urls,
+            endpoints=[urls[node] for node in members or urls],
+            environment=self._package.environment,
+            digest=self._digest(),
+            starts=[node for node in urls if node not in held],
+            forms=self.params.may_init and not is_known and not ran_here,
+        )
+        used = session.client.settings([one.node_id for one in observed.of_members])
+        session.output.note(f"examining the machines of {node_list([*urls])}")
+        requests = {
+            node: replace(self._request(node, with_files=True, with_timers=True), dry_run=True, allows_revoked=True)
+            for node in urls
+        }
+        with session.deadline.paused():
+            reports, errors = deliver(urls, requests)
+        for node, report in reports.items():
+            if node in used and (status := observed.status(node)) is not None:
+                report.needs_restart |= status.version != report.version or bool(outdated_settings(report, used[node]))
+        return Survey(self.params, self._folder, self.state, reports, errors)
+
+    # -- the steps ---------------------------------------------------------------------------------
+
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+        state = self.state
+        install = Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install)
+        form = Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form)
+        restarts = map(state.rolling_restart(self.params.timeout_s).step_of, state.order)
+        return [
+            *[install] * bool(state.changes or state.new_tokens),
+            *[form] * state.forms,
+            *(msgspec.structs.replace(step, do=partial(self._switch_and_restart, step)) for step in restarts),
+            Step(name="check", title="Check the nodes", do=self._check),
+        ]
+
+    def _deliver(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
+        run.session.changes.has_changed |= self.state.has_work
+        reports, errors = deliver(self.state.urls, requests, run.poll(LIMIT_S))
+        if errors:
+            hint = Advice(*(error.hint for error in errors.values()), Advice("to go on", self.command))
+            others = f"; the step succeeded on {node_list([*reports])}" if reports else ""
+            raise CtlError("command_failed", troubles(reports, errors) + others, hint=hint)
+        return reports
+
+    def _same_files(self, _run: Run, _observed: Observation) -> list[Finding]:
+        is_same, hint = self._digest() == self.state.digest, Advice("to make a new plan", self.command)
+        measured = "unchanged" if is_same else "the files or the package have changed"
+        return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
+
+    def _install(self, run: Run) -> str:
+        folder, nodes = self._folder, self.params.timers
+        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in self.state.new_tokens if nodes[name]}
+        if owners := {TIMERS[name].owner for name in self.state.new_tokens}:
+            with folder.together():
+                earlier = [line for line in folder.tokens() if line.name in owners]
+                folder.change_tokens(add=[token.line for token in tokens.values()], revoke=earlier)
+        allows = "stays-revoked" in run.overrides
+        requests = {node: replace(self._request(node, with_files=True), allows_revoked=allows) for node in self.state.urls}
+        for name, token in tokens.items():
+            requests[nodes[name]].files[TIMERS[name].token] = f"{token.secret}\n"
+        self._deliver(run, requests)
+        return f"started {node_list(self.state.starts)}" if self.state.starts else ""
+
+    def _members(self, observed: Observation) -> dict[int, Address]:
+        return {one.node_id: one.advertised for one in observed.statuses if one.node_id in self.state.urls}
+
+    def _all_blank(self, run: Run, observed: Observation) -> list[Finding]:
+        if observed.membership.configs:
+            return []
+        members = self._members(observed)
+        unfit = [f"node {node} does not answer at {url}" for node, url in self.state.urls.items() if node not in members]
+        unfit += [one.data_elsewhere.detail for one in observed.statuses if one.data_elsewhere]
+        unfit += [one.measured for one in replaced_clusters(run.session, members)]
+        hint = Advice("check the data directories, and that firewalls admit the ports of node.toml", "then", self.command)
+        wanted = "every node answers, and has never had data"
+        return [
+            finding("all-blank", not unfit, "; ".join(unfit) or wanted, wanted, hint=hint),
+            init_rule(run.session, members),
+        ]
+
+    def _form(self, run: Run) -> str:
+        def init(observed: Observation) -> None:
+            if (members := self._members(observed)).keys() == self.state.urls.keys():
+                run.session.engine.init(members, wait_s=WAIT_S)
+
+        reach(run, lambda observed: bool(observed.membership.configs), init, "no cluster was formed", told_by=ALL_NODES)
+        run.session.pin_context(wait_until_healthy(run, self.params.timeout_s))
+        return ""
+
+    def _switch_and_restart(self, restart: Step, run: Run) -> str:
+        node = restart.nodes[0]
+        if problems := self._deliver(run, {node: replace(self._request(node), switches=True)})[node].problems:
+            raise CtlError("command_failed", f"node {node}: {problems[0]}", hint=Advice("then", self.command))
+        try:
+            return restart.do(run)
+        except CtlError as error:
+            error.add_hint("once the cause is fixed, to go on", self.command)
+            raise
+
+    def _check(self, run: Run) -> str:
+        """Start the timers, which need a cluster, and record every node that is not as intended."""
+        state, session = self.state, run.session
+        if self._survey is not None and not state.has_work:
+            reports = self._survey.reports
+        else:
+            reports = self._deliver(run, {node: self._request(node, with_timers=True) for node in state.urls})
+        if session.settings.context_name and session.settings.context and not session.settings.context.driver:
+            change_context(session.settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
+        again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
+        for node, report in reports.items():
+            while (why := why_not_applied(session, self._folder, node, state.urls[node], report)) and again():
+                pass
+            waits = "needs a restart, which waits until it is a member of a healthy cluster" * report.needs_restart
+            if reasons := [*filter(None, [*report.problems, why, waits])]:
+                state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
+        self._next = self._what_next(run.client.observe(), reports)
+        if state.left:
+            session.exit_code = ExitCode.DEGRADED
+        return ""
+
+    def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
+        """Return the commands that make members of the machines, which this runbook never does."""
+        members, urls = observed.membership.nodes, self.state.urls
+        if not members:
+            if self.state.left or any(one.has_data for one in reports.values()):
+                return NO_ADVICE
+            restore = Advice("to restore a backup", Command("backup restore", FILE))
+            return Advice(
+                "The nodes are empty, and no cluster was formed.", restore, "to begin without data", Command("init")
+            )
+        if len(members) == 1 < len(urls) and any(one.continues for one in observed.statuses):
+            return Advice("To finish the recovery", Command("recover finish", FILE))
+        steps: list[Advice] = []
+        if new := [url for node, url in urls.items() if node not in members]:
+            add = Advice("To add to the cluster", Command("member add", *new, voter=True))
+            swap = Advice("To replace a node", Command("replace-node", min(observed.down, default=NODE), with_=new[0]))
+            steps += [swap, add] if observed.down else [add, swap]
+        for node in sorted(urls.keys() & members):
+            if host_in(urls[node]) != host_in(members[node].management):
+                steps.append(Advice(f"Node {node} has moved", Command("member set-address", urls[node])))
+            elif not reports[node].has_data and node in observed.down:
+                steps.append(Advice(f"Node {node} is empty; to rebuild it", Command("rejoin-node", node)))
+        return Advice(*steps)
+
+    def attention_hint(self, run: Run, *, way_back: bool) -> Advice:  # noqa: ARG002 (a new plan fits every case)
+        log = f"a node's log is on its machine: sudo journalctl -u {SERVICE}"
+        return Advice(log, "once the cause is fixed", self.command)
+
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
+        state = self.state
+        applied = [node for node in state.urls if node not in state.left]
+        done = {"changes": state.changes, "formed": state.forms, "restarted": state.order}
+        return {"changed": state.has_work, "applied": applied, "left": state.left, **done}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
+        state = "was formed" if data["formed"] else "was updated" if data["changed"] else "was not changed"
+        lines: list[Part] = [f"Cluster {data['cluster']} {state}. Up to date: {node_list(data['applied'])}."]
+        lines += [f"Not up to date: {why}" for why in data["left"].values()]
+        if data["left"]:
+            remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
+            lines.append(Advice(*remedies, Advice("After a repair or a replacement", self.command)))
+        return [*lines, self._next] if self._next else lines

@@ -1,0 +1,101 @@
+"""rolling-restart --reboot: reboots the machines one at a time, through the driver `ssh`.
+
+A reboot may begin long after it was requested, and a service may restart without one. So only a new boot id of the
+kernel counts. The service is stopped first: while a reboot is pending, the node is down, and the rules of every
+other run keep the remaining voters up. For the same reason, a reboot that does not come is not rolled back.
+Source: random(4) (boot_id).
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import ClassVar, Final
+
+import msgspec
+
+from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Command
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError, ignoring
+from raftctl.runbook.builtin.rolling_restart import RestartParams, RestartState, RollingRestart
+from raftctl.runbook.drivers.interface import is_up
+from raftctl.runbook.drivers.ssh import SshDriver
+from raftctl.runbook.framework import AWAITS_OPERATOR, Run
+from raftctl.runbook.state import State
+from raftctl.runbook.steps.node_outage import wait_until_healthy
+from raftctl.session import Session
+from raftctl.text import human_seconds
+
+_BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
+_REBOOT_ONCE: Final = f'[ "$(cat {_BOOT_ID})" != "$1" ] || exec systemctl reboot'
+"""Reboots the machine if its boot id is still `$1`, so that a resumed run never starts a second reboot."""
+
+
+class RebootState(RestartState, kw_only=True):
+    """What a reboot remembers. `boot_ids` has the boot id of each machine before its reboot."""
+
+    boot_ids: dict[int, str] = msgspec.field(default={}, name="boot_id_")
+
+
+class RollingReboot(RollingRestart):
+    """The runbook that reboots the machines of all nodes, or of the chosen nodes."""
+
+    name = "rolling-reboot"
+    verb = "reboot"
+    state_type: ClassVar[type[State]] = RebootState
+    state: RebootState
+
+    def __init__(self, params: RestartParams) -> None:
+        super().__init__(params)
+        self.command = Command("rolling-restart", reboot=True, only=params.only)
+
+    def inherit(self, _session: Session, _observed: Observation, progress: RunProgress) -> RunProgress:
+        """Continue an earlier run, whose last reboot may still be pending."""
+        return progress
+
+    def _try_tools(self, run: Run, *, node: int) -> None:
+        machine, here = SshDriver(run, node, self.state.cluster), Path(_BOOT_ID)
+        if [*map(run.host_of, run.client.observe().membership.members)].count(machine.host) > 1:
+            raise CtlError("command_failed", f"{machine.host} has several nodes, which a reboot would stop together")
+        machine.check()
+        if here.exists() and here.read_text("ascii").strip() == _boot_id(machine):
+            hint = "run raftctl on another machine, or choose the other nodes with --only"
+            raise CtlError("command_failed", f"raftctl itself runs on the machine of node {node}", hint=hint)
+
+    def _restart(self, run: Run, *, node: int) -> str:
+        machine, driver = SshDriver(run, node, self.state.cluster), self._driver(run, node)
+        now = _boot_id(machine)
+        if node not in self.state.boot_ids:
+            self.state.boot_ids[node], self.state.engine_runs[node] = now, run.client.status(node).engine_run
+            run.save()
+        if now == self.state.boot_ids[node]:
+            if is_up(run.client, node):
+                self._hand_over(run, node)
+            driver.stop()
+            run.guard()
+            self._reboot(run, machine, now)
+        driver.start()
+        wait_until_healthy(run, self.params.timeout_s)
+        return f"{machine.host} has booted again, and node {node} has caught up"
+
+    def _reboot(self, run: Run, machine: SshDriver, before: str) -> None:
+        """Request the reboot, and return when the machine has a new boot id."""
+        limit = human_seconds(self.params.timeout_s)
+        run.note(f"rebooting {machine.host}, and waiting for at most {limit}")
+        with ignoring("connection_lost", "unreachable"):  # a reboot may end the connection before any reply
+            machine.on_machine(["sh", "-c", _REBOOT_ONCE, "sh", before], "reboot")
+        again, why = run.poll(self.params.timeout_s, every_s=2.0), ""
+        while again():
+            try:
+                if _boot_id(machine) != before:
+                    return
+                why = "it still runs, and its node stays stopped because the reboot may be pending"
+            except CtlError as error:
+                if error.code == "lock_lost":
+                    raise
+                why = error.message
+        raise CtlError(AWAITS_OPERATOR, f"{machine.host} has not booted again within {limit}", reasons=[why] if why else [])
+
+
+def _boot_id(machine: SshDriver) -> str:
+    return machine.on_machine(["cat", _BOOT_ID], "check").strip()

@@ -1,0 +1,132 @@
+"""Runs one command on another machine, through the system's `ssh` and the machine's `sudo`.
+
+Users, keys, jump hosts and known hosts stay in `~/.ssh/config`. Neither program may ask a question, so an
+unknown host key is never accepted here. The machine prints a mark just before it runs the command. Output before
+the mark is a banner, and a failure without the mark comes from the login or from `sudo`.
+Source: ssh(1); ssh_config(5); sudo(8).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import subprocess
+import time
+from collections.abc import Sequence
+from tempfile import TemporaryFile
+from typing import IO, Final, NamedTuple
+
+from raftctl.advice import Advice, OtherCommand
+from raftctl.errors import CtlError
+from raftctl.runbook.drivers.command import TIME_LIMIT_S, environment_for, kill, last_lines
+from raftctl.runbook.drivers.interface import Poll
+from raftctl.text import human_seconds, printable
+
+_SSH: Final = ("ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oConnectTimeout=10", "-oServerAliveInterval=10")
+_SSH_FAILED: Final = 255
+_MARK: Final = "raftctl-command-begins"
+_MARKED: Final = f'echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
+_LOGIN_TROUBLES: Final = {
+    "IDENTIFICATION HAS CHANGED": ("its host key has changed", "find out why; ssh shows how to remove the old key"),
+    "Host key verification failed": ("its host key is unknown", "log in once, and compare the key's fingerprint"),
+    r"Permission denied \(|Too many authentication": (
+        "it refused the login",
+        "set User and IdentityFile in ~/.ssh/config, or use ssh-add, until this needs no password",
+    ),
+}
+"""The cause and the remedy for each message of ssh. The first match counts."""
+
+
+class Result(NamedTuple):
+    """The exit status and the output of a command."""
+
+    status: int
+    stdout: str
+    stderr: str
+
+
+def run_on(
+    host: str,
+    words: Sequence[str],
+    what: str,
+    *,
+    stdin: bytes = b"",
+    limit_s: float = TIME_LIMIT_S,
+    poll: Poll | None = None,
+    check: bool = True,
+) -> Result:
+    """Run a command as root in the directory `/` of a host. Every word arrives unchanged.
+
+    Args:
+        what: Names the command in messages, such as "stop of node 2".
+        stdin: The command's input. Secrets belong here, because `sudo` logs the words.
+        poll: The `poll` of a run, which renews the cluster's lock during the wait.
+        check: Whether an exit status other than 0 is an error.
+
+    Raises:
+        CtlError: `config`, `unreachable` or `login_failed` if the command did not begin; `connection_lost` if it
+            began, and its outcome is unknown; `command_failed` if it failed, or reached the time limit.
+    """
+    host = host.strip("[]")
+    if not re.fullmatch(r"[\w:][\w.:%-]*", host):  # a ProxyCommand passes the host to a shell
+        raise CtlError("config", f"{what}: {host!r} is not the name or the address of a host")
+    remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *words])
+    where = f"{what} on {host}"
+    login = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
+    _, began, stdout = login.stdout.partition(f"{_MARK}\n")
+    if not began:
+        raise _not_begun(host, where, login)
+    stderr = login.stderr.partition(f"{_MARK}\n")[2]
+    if login.status == _SSH_FAILED or login.status < 0:
+        hint = "when the machine is reachable, repeat the command"
+        raise CtlError("connection_lost", f"{where}: the connection was lost, so the outcome is unknown", hint=hint)
+    if check and login.status != 0:
+        raise CtlError("command_failed", f"{where} failed with exit status {login.status}{last_lines(stdout + stderr)}")
+    return Result(login.status, stdout, stderr)
+
+
+def _run(words: list[str], where: str, stdin: bytes, limit_s: float, poll: Poll | None) -> Result:
+    """Run ssh. Its streams are files without a name, because a shared connection would keep a pipe open."""
+    with TemporaryFile() as source, TemporaryFile() as stdout, TemporaryFile() as stderr:
+        source.write(stdin)
+        source.seek(0)
+        ends_at = time.monotonic() + limit_s
+        again = poll(limit_s) if poll else lambda: time.monotonic() < ends_at
+        try:
+            process = subprocess.Popen(  # noqa: S603 (the host is checked, and the remote words are quoted)
+                words, stdin=source, stdout=stdout, stderr=stderr, start_new_session=True, env=environment_for("ssh")
+            )
+        except OSError as error:
+            raise CtlError("config", f"ssh cannot be started: {error}", hint="install OpenSSH's client") from error
+        try:
+            while True:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return Result(process.wait(0.5), _text(stdout), _text(stderr))
+                if not again():
+                    raise CtlError(
+                        "command_failed", f"{where} did not end within {human_seconds(limit_s)}, and may still run"
+                    )
+        finally:
+            if process.poll() is None:
+                kill(process)
+
+
+def _text(file: IO[bytes]) -> str:
+    file.seek(0)
+    return file.read().decode("utf-8", "backslashreplace")
+
+
+def _not_begun(host: str, where: str, login: Result) -> CtlError:
+    """Return the error for a failure of ssh or sudo. Only their last line is quoted, because a banner may precede it."""
+    reason = printable(login.stderr.strip().rpartition("\n")[2]) or f"exit status {login.status}"
+    if login.status != _SSH_FAILED:
+        remedy = "install sudo there, and add `USER ALL=(ALL) NOPASSWD: ALL` with visudo, so that this works"
+        hint = Advice(remedy, OtherCommand("ssh", host, "sudo -n true"))
+        return CtlError("login_failed", where, reasons=[f"sudo did not run the command: {reason}"], hint=hint)
+    attempt = OtherCommand("ssh", host, "true")
+    for pattern, (cause, remedy) in _LOGIN_TROUBLES.items():
+        if re.search(pattern, login.stderr):
+            return CtlError("login_failed", where, reasons=[cause], hint=Advice(remedy, attempt))
+    hint = Advice("check that the machine and its sshd run, and that ~/.ssh/config is right", attempt)
+    return CtlError("unreachable", where, reasons=[f"ssh cannot connect: {reason.rpartition(': ')[2]}"], hint=hint)

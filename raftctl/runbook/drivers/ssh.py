@@ -1,0 +1,81 @@
+"""The driver `ssh`: the driver `command` with built-in commands for the shipped systemd unit.
+
+The host comes from the membership. A host's name may lead to any machine, so each command first checks that the
+machine has this node of this cluster. That check is a shell script, because it must also work with version 0.3.0, and
+with a node that cannot start.
+Source: docs/runbooks.md.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_USER
+from raftctl.advice import Advice, Command, OtherCommand
+from raftctl.config.file import NodeEntry
+from raftctl.errors import CtlError
+from raftctl.runbook.drivers.command import CommandDriver, last_lines
+from raftctl.runbook.drivers.remote import run_on
+from raftctl.runbook.framework import Run
+
+_ENGINE: Final = f"sudo -u {SERVICE_USER} /usr/local/bin/raft-engine"
+_COMMANDS: Final = {
+    "check": f"sh -c 'systemctl cat {SERVICE} >/dev/null && {_ENGINE} --version'",
+    "stop": f"systemctl stop {SERVICE}",
+    "start": f"systemctl start {SERVICE}",
+    "wipe": f"{_ENGINE} wipe --config {SERVICE_CONFIG} "
+    "--recover-until {recover_until} --expect-boot {expect_boot} --reason={reason}",
+    "restore": f"{_ENGINE} restore --config {SERVICE_CONFIG} --retired {{retired}}",
+}
+_NOT_INSTALLED, _OTHER_NODE = 97, 98
+_IF_THIS_NODE: Final = rf"""
+[ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
+setting() {{ sed -nE "s/^\s*$1\s*=\s*(\"([^\"]*)\"|'([^']*)'|([0-9]+)).*/\2\3\4/p" {SERVICE_CONFIG}; }}
+id=$(cd /etc/raft && grep -aso '"cluster_id": *"[0-9a-f]*"' "$(setting data.dir)/identity.json" | cut -d '"' -f 4)
+found="node $(setting node.id) of cluster $(setting cluster)"
+[ "$found" = "$1" ] || {{ echo "this machine has $found"; exit {_OTHER_NODE}; }}
+[ "${{id:-$2}}" = "${{2:-$id}}" ] || {{ echo "this machine has another cluster of that name"; exit {_OTHER_NODE}; }}
+shift 2 && exec "$@"
+"""
+"""Runs a command if `$1` describes the machine's node. The cluster id `$2` is compared if both sides have one."""
+
+
+class SshDriver(CommandDriver):
+    """Controls the service of one node."""
+
+    name = "ssh"
+
+    def __init__(self, run: Run, node: int, cluster: str) -> None:
+        entry = NodeEntry(time_limit=run.session.settings.node(node).time_limit, **_COMMANDS)
+        super().__init__(run.client, node, cluster, entry, run.poll, run.quote, host=run.host_of(node))
+        self._identity = f"node {node} of cluster {cluster}", run.cluster_id
+
+    def on_machine(self, words: Sequence[str], verb: str) -> str:
+        """Run a command as root, and return its standard output.
+
+        Raises:
+            CtlError: As for `run_on`; `command_failed` also if the machine does not have the node.
+        """
+        what, checked = f"{verb} of node {self._node}", ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
+        status, stdout, stderr = run_on(self.host, checked, what, limit_s=self._limit_s, poll=self._poll, check=False)
+        if status == 0:
+            return stdout
+        hint = {
+            _NOT_INSTALLED: Advice("to install the service", Command("cluster apply")),
+            _OTHER_NODE: Advice(f"check where ~/.ssh/config and DNS send {self.host}"),
+        }.get(status, Advice("for the node's log", OtherCommand("ssh", self.host, f"sudo journalctl -n 50 -u {SERVICE}")))
+        raise CtlError("command_failed", f"{what} on {self.host} failed{last_lines(stdout + stderr)}", hint=hint)
+
+    def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
+        words = self._words(verb, more)
+        if verb != "check":
+            self._report(f"{self.host}# {shlex.join(words)}")
+        try:
+            return self.on_machine(words, verb)
+        except CtlError as error:
+            if error.code == "lock_lost":
+                raise
+            # To a step, other codes would mean that the node itself has refused, or cannot be reached.
+            raise CtlError("command_failed", error.message, hint=error.hint) from error

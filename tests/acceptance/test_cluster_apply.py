@@ -1,0 +1,134 @@
+"""`cluster apply` with real nodes. tests/commands/test_install.py has the cases of a single machine."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from functools import partial
+
+import pytest
+
+from tests.acceptance import forked
+from tests.acceptance.cluster import CALM, Load, missing
+from tests.acceptance.deployed import Deployed, write_wheels
+from tests.acceptance.faulty_raftctl import plant
+
+pytestmark = pytest.mark.full
+
+
+@pytest.fixture
+def machines(request, tmp_path):
+    cluster = Deployed(tmp_path, getattr(request, "param", 3), name="orders-eu", **CALM)
+    yield cluster
+    cluster.end()
+
+
+def boots(cluster):
+    return [node.status()["boot_count"] for node in cluster]
+
+
+def accepts(node, token_file):
+    return node.client.get("/v1/status", headers={"authorization": f"Bearer {token_file.read_text().strip()}"}).is_success
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_an_empty_machine_becomes_a_cluster_once(machines):
+    machines.describe()
+    words = "--package", "wheels", "--backups-on", "1"
+    first = machines.apply(*words)
+    token = machines[1].config.with_name("backup.token")
+    assert (first.data["formed"], accepts(machines[1], token)) == (True, True)
+    journals = "".join(path.read_text() for path in machines.directory.glob("home/state/raftctl/runs/*"))
+    assert "cluster-apply" in journals
+    assert token.read_text().strip() not in first.stdout + first.stderr + journals
+    assert 'driver = "ssh"' in machines.config.read_text()
+    assert machines.apply(*words).data["changed"] is False
+    machines[1].kill()
+    shutil.rmtree(machines[1].data)
+    assert machines.apply().data["formed"] is False
+    assert machines[1].status()["bootstrap_state"] == "blank"
+
+
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_a_first_installation_goes_on_after_a_kill_in_each_step(machines):
+    machines.describe()
+    here, words = machines.directory, ("--package", "wheels", "--backups-on", "1")
+    for place in ("install/$install", "form/init"):
+        fault = partial(plant, here, here / "places", place, "killed after", machines[1].data / "lock")
+        killed = forked.run(["cluster", "apply", *words, "--yes"], machines.environment(), fault)
+        assert killed.returncode == -signal.SIGKILL, killed.stderr
+    machines.healthy()
+    assert machines.apply(*words).data["formed"] is False
+    assert accepts(machines[1], machines[1].config.with_name("backup.token"))
+    assert boots(machines) == [1]
+
+
+def test_troubles_are_found_before_the_first_change(machines):
+    machines.describe()
+    write_wheels(machines.directory / "other", tag="cp39-cp39-win32")
+    (machines[2].directory / "run/systemd/system").rmdir()
+    machines[3].switch_off()
+    before = sorted(machines.directory.glob("machines/**/*"))
+    assert "--package" in machines.apply(code=5).stderr
+    assert "pip wheel" in machines.apply("--package", "other", code=5).stderr
+    refused = machines.apply("--package", "wheels", code=5)
+    assert ("systemd" in refused.stderr, "No route" in refused.stderr) == (True, True)
+    assert sorted(machines.directory.glob("machines/**/*")) == before
+
+
+def test_a_revocation_needs_no_quorum_and_an_older_copy_does_not_undo_it(machines):
+    machines.describe()
+    machines.raftctl("token", "create", "read", "viewer")
+    machines.apply("--package", "wheels")
+    tokens, token = machines.directory / "certs/tokens", machines.directory / "viewer.token"
+    older = tokens.read_text()
+    machines[2].switch_off()
+    machines[3].switch_off()
+    machines.raftctl("token", "revoke", "viewer")
+    machines.raftctl("cert", "renew")
+    with (machines.directory / "orders-eu-1/node.toml").open("a") as file:
+        file.write("[storage]\nsnapshots_to_keep = 2\n")
+    result = machines.apply(code=10).data
+    assert (sorted(result["left"]), result["restarted"], accepts(machines[1], token)) == (["1", "2", "3"], [], False)
+    machines[2].start()
+    machines[3].start()
+    machines.healthy()
+    tokens.write_text(older)
+    assert machines.apply(code=5).error["rule_ids"] == ["stays-revoked"]
+    assert machines.apply("--override", "stays-revoked").data["restarted"] == [1]
+    assert accepts(machines[1], token)
+
+
+def test_an_upgrade_ends_at_a_node_that_does_not_return_and_goes_on_with_a_better_package(machines):
+    machines.begin()
+    earlier = {node.software for node in machines}
+    write_wheels(machines.directory / "bad", first='[ "$1" != serve ] || exit 1')
+    write_wheels(machines.directory / "it's $good", first=": good")
+    with Load(machines, "load/") as load:
+        machines.apply("--package", "bad", code=9)
+        assert sorted((node.answers(), node.software in earlier) for node in machines) == [
+            (False, False),
+            *[(True, True)] * 2,
+        ]
+        machines.apply("--package", "it's $good")
+        load.more(2)
+    assert (boots(machines), missing(load, machines[1])) == ([2, 2, 2], [])
+    assert earlier.isdisjoint(node.software for node in machines)
+    assert not any(run["resumable"] for run in machines.raftctl("runs", "list", "-o", "json").data["items"])
+
+
+def test_a_dead_machine_is_replaced_with_three_commands_and_loses_its_timer(machines):
+    machines.describe()
+    machines.apply("--package", "wheels", "--repairs-on", "3")
+    machines[3].switch_off()
+    machines.until_leader(lambda status: status["replication"]["3"]["state"] != "replicate", "node 3 is missed")
+    machines.add_machine(4)
+    machines.raftctl("cluster", "new", machines.name, f"{machines.network}4")
+    printed = machines.raftctl("cluster", "apply", "--package", "wheels", "--yes", code=10)
+    assert "--repairs-on" in printed.stderr
+    assert "election_timeout_min_ms" in machines[4].config.read_text()
+    words = next(line.partition("raftctl ")[2] for line in printed.stdout.splitlines() if "replace-node" in line)
+    machines.raftctl(*words.split(), "--yes", "--confirm", machines.name)
+    assert machines.apply("--repairs-on", "4").data["applied"] == [1, 2, 4]
+    assert [accepts(machines[1], machines[node].config.with_name("doctor-fix.token")) for node in (3, 4)] == [False, True]

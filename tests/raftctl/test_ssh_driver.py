@@ -1,0 +1,200 @@
+"""The driver `ssh`, and `rolling-restart --reboot`, on stand-ins for machines. The scripts for the machines really run."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from raftctl.errors import CtlError
+from raftctl.runbook.drivers import ssh
+from raftctl.runbook.drivers.command import CommandDriver
+from raftctl.runbook.drivers.remote import run_on
+from raftctl.runbook.framework import Run
+from raftctl.runbook.journal import read_runs
+from tests.raftctl import fake_ssh
+from tests.raftctl.killing import the_run
+from tests.raftctl.maintenance_cluster import OperationsCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("clock")]
+CLUSTER = OperationsCluster
+REBOOT = "rolling-restart --reboot --yes -o json"
+KILL_POINTS = 60
+"""At least the number of points around the requests, logins and journal records of one reboot."""
+LOGIN = """export ROOT={root}
+set -- "$(printf %s "$*" | sed "s|/etc/raft|$ROOT|g; s|/proc/sys/kernel/random|$ROOT|g; s|/usr/local/bin/||g")"
+"""
+
+
+class Machines:
+    """The hosts n1 to n3. A requested reboot happens `delay` logins later."""
+
+    def __init__(self, root, cluster, killer):
+        self.root, self.cluster, self.killer = root, cluster, killer
+        self.delay, self.pending, self.events = 2, {}, []
+        fake_ssh.program(root, "systemctl", 'echo "$1" > "$ROOT/asked"')
+        fake_ssh.program(root, "raft-engine", "")
+        for node in (1, 2, 3):
+            (root / f"n{node}/data").mkdir(parents=True)
+            (root / f"n{node}.sh").write_text(LOGIN.format(root=root / f"n{node}"))
+            self.write(node, "node.toml", f'cluster = "demo"\nnode_id = {node}\ndata_dir = "data"\n')
+            self.write(node, "data/identity.json", json.dumps({"cluster_id": cluster.nodes[node]["cluster_id"]}))
+            self.write(node, "boot_id", "first")
+
+    def write(self, node, name, text):
+        (self.root / f"n{node}" / name).write_text(text)
+
+    def run_on(self, host, words, what, **options):
+        return self.killer.around(what, lambda: self._login(int(host[1]), words, what, options | {"poll": None}))
+
+    def _login(self, node, words, what, options):
+        if self.pending.get(node) == 0:
+            del self.pending[node]
+            self.events.append(f"boot {node}")
+            self.write(node, "boot_id", f"boot {len(self.events)}")
+            self.cluster._start_raft(node, {})
+        elif node in self.pending:
+            self.pending[node] -= 1
+        self.write(node, "asked", "")
+        try:
+            return run_on(f"n{node}", words, what, **options)
+        finally:
+            verb = (self.root / f"n{node}/asked").read_text().strip()
+            if verb == "reboot":
+                self.pending.setdefault(node, self.delay)
+            elif verb in {"stop", "start"}:
+                self.events.append(f"{verb} {node}")
+                getattr(self.cluster, f"_{verb}_raft")(node, {})
+
+
+@pytest.fixture
+def machines(tmp_path, monkeypatch, cluster, killer):
+    fake_ssh.install(tmp_path / "hosts", monkeypatch)
+    made = Machines(tmp_path / "hosts", cluster, killer)
+    monkeypatch.setattr(ssh, "run_on", made.run_on)
+    monkeypatch.setattr(Run, "host_of", lambda _run, node: f"n{node}")
+    return made
+
+
+def configure(raftctl, text):
+    raftctl.config.write_text(f"{raftctl.config.read_text()}{text}\n")
+
+
+def test_one_setting_gives_every_node_without_a_table_its_driver(raftctl, machines, cluster):
+    configure(raftctl, 'driver = "ssh"\n[contexts.demo.nodes.3]\ndriver = "http"')
+    raftctl("rolling-restart --yes")
+    assert (machines.events, cluster.starts()) == (["stop 2", "start 2", "stop 1", "start 1"], [2, 2, 2])
+
+
+def test_context_add_takes_a_driver_for_all_nodes(raftctl, cluster):
+    raftctl("context add other -e http://127.0.0.1:9101 --driver ssh")
+    assert raftctl.config.read_text().endswith('driver = "ssh"\n')
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "code"),
+    [
+        ("node.toml", "# node_id = 2\n node_id=3 # ours\r\ncluster = 'demo' # 'other'\r\n", 0),
+        ("node.toml", 'cluster = "demo"\nnode_id = 33\n', 5),
+        ("node.toml", 'cluster = "demo2"\nnode_id = 3\n', 5),
+        ("data/identity.json", '{"cluster_id": "0123"}', 5),
+        ("data/identity.json", '{"cluster_id": ""}', 0),
+        ("data/identity.json", "\0damaged", 0),
+    ],
+)
+def test_only_the_machine_of_the_node_obeys(raftctl, machines, monkeypatch, name, text, code):
+    machines.write(3, name, text)
+    raftctl("rolling-restart --only 3 --driver ssh --dry-run", code=code)
+    monkeypatch.setattr(CommandDriver, "check", lambda _driver: None)
+    raftctl("rolling-restart --only 3 --driver ssh --yes", code=8 if code else 0)
+    assert bool(machines.events) == (code == 0)
+
+
+@pytest.mark.parametrize("mode", ["--dry-run", "--yes"])
+def test_every_machine_that_cannot_be_used_is_named_before_any_change(raftctl, machines, cluster, mode):
+    (machines.root / "n1.sh").write_text("echo Host key verification failed. >&2; exit 255")
+    (machines.root / "n3/node.toml").unlink()
+    error = raftctl(f"rolling-restart --driver ssh {mode} -o json", code=5).error
+    assert error["hint_commands"] == [["raftctl", "cluster", "apply"], ["ssh", "n1", "true"]]
+    assert (error["rule_ids"], machines.events, cluster.mutations) == (["tools-work"], [], [])
+
+
+def test_a_command_gets_the_host_from_the_membership(raftctl, cluster):
+    configure(
+        raftctl, '[contexts.demo.nodes.3]\ndriver = "command"\nstop = "true"\nstart = "true"\ncheck = "echo at {host}"'
+    )
+    assert "| at 127.0.0.1" in raftctl("rolling-restart --dry-run").err
+
+
+def test_a_rollback_names_the_node_that_a_wrong_command_has_stopped(raftctl, cluster, monkeypatch):
+    def stop_another(_driver):
+        cluster._stop_raft(3, {})
+        raise CtlError("not_observed", "node 2 has not stopped")
+
+    configure(raftctl, '[contexts.demo.nodes.2]\ndriver = "command"\nstop = "true"\nstart = "true"')
+    monkeypatch.setattr(CommandDriver, "stop", stop_another)
+    assert "node 3 is down" in raftctl("rolling-restart --only 2 --yes -o json", code=8).error["message"]
+
+
+@pytest.mark.parametrize("status", [0, 255])
+def test_a_delayed_reboot_is_awaited_even_if_it_ends_the_connection(raftctl, machines, cluster, status):
+    fake_ssh.program(machines.root, "systemctl", f'echo "$1" > "$ROOT/asked"; [ "$1" != reboot ] || exit {status}')
+    assert raftctl(REBOOT).data["restarted"] == [2, 3, 1]
+    assert (machines.events, cluster.sins) == (
+        [f"{verb} {node}" for node in (2, 3, 1) for verb in ("stop", "boot", "start")],
+        [],
+    )
+
+
+def test_a_restart_of_the_service_is_no_reboot(raftctl, machines, cluster):
+    machines.delay = 1000
+    raftctl(f"{REBOOT} --timeout 4s", code=9)
+    cluster._start_raft(2, {})
+    raftctl(f"{REBOOT} --timeout 4s", code=9)
+    assert machines.events == ["stop 2", "stop 2"]
+
+
+def test_a_refused_reboot_is_rolled_back(raftctl, machines):
+    fake_ssh.program(machines.root, "systemctl", '[ "$1" != reboot ] && echo "$1" > "$ROOT/asked"')
+    raftctl(REBOOT, code=8)
+    assert machines.events == ["stop 2", "start 2"]
+
+
+@pytest.mark.parametrize("point", ["after stop of node 3", "after reboot of node 3", "before start of node 3"])
+def test_a_killed_run_is_finished_with_one_reboot_of_each_machine(raftctl, machines, killer, point):
+    machines.delay = 4  # the reboot comes between the resumed run's question and its request
+    assert killer.kills(REBOOT, point)
+    killer.again()
+    raftctl(REBOOT)
+    assert [event for event in machines.events if event.startswith("boot")] == ["boot 2", "boot 3", "boot 1"]
+    assert (machines.pending, the_run().outcome) == ({}, "done")
+
+
+def test_the_kill_points_cover_the_whole_reboot(raftctl, machines, killer):
+    assert not killer.kills(f"{REBOOT} --only 1", KILL_POINTS), killer.where
+
+
+@pytest.mark.sampled(9)
+@pytest.mark.parametrize("point", range(KILL_POINTS))
+def test_a_run_that_is_killed_at_any_point_reboots_the_leader_once(raftctl, machines, cluster, killer, point):
+    killer.kills(f"{REBOOT} --only 1", point)
+    killer.again()
+    if not any(run.outcome == "done" for run in read_runs()):
+        raftctl(f"{REBOOT} --only 1")
+    assert [event for event in machines.events if event.startswith("boot")] == ["boot 1"]
+    assert (machines.pending, cluster.all_run(), cluster.sins) == ({}, True, [])
+
+
+def test_raftctl_does_not_reboot_its_own_machine(raftctl, machines):
+    machines.write(1, "boot_id", Path("/proc/sys/kernel/random/boot_id").read_text("ascii"))
+    assert "--only" in raftctl(REBOOT, code=5).error["hint"]
+
+
+def test_a_machine_with_several_nodes_is_not_rebooted(raftctl, machines, monkeypatch):
+    monkeypatch.setattr(Run, "host_of", lambda _run, _node: "n2")
+    assert "several nodes" in raftctl(f"{REBOOT} --only 2", code=5).error["message"]
+
+
+def test_no_other_driver_reboots(raftctl):
+    raftctl(f"{REBOOT} --driver http", code=2)
