@@ -7,18 +7,18 @@ from typing import Annotated, Final
 import typer
 
 from raftctl.actions.etcd.snapshot import snapshot_path
-from raftctl.advice import FILE, NAME, URL, Advice, Command
+from raftctl.advice import NAME, URL, Command
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
-from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
-from raftctl.runbook.drivers.selection import driver_name
+from raftctl.runbook.builtin.rejoin import RejoinParams
+from raftctl.runbook.drivers.selection import driver_name, process_driver
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
 from raftctl.runbook.outcome import reporting
+from raftctl.runbook.rejoin_choice import rejoin
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 from raftctl.text import are
@@ -36,7 +36,7 @@ def rejoin_node(
         typer.Option(
             "--driver",
             metavar="DRIVER",
-            help="How to stop, wipe and start the node: http, local, command or manual. Default: from the context, else http.",
+            help="How to stop, wipe and start the node: http, ssh, local, command or manual. Default: from the context, else http.",
         ),
     ] = None,
     backup: Annotated[
@@ -45,28 +45,30 @@ def rejoin_node(
     ] = None,
     blank: Annotated[
         bool,
-        typer.Option("--blank", help="Let a node that lost its data directory rejoin empty. Nothing is wiped."),
+        typer.Option("--blank", help="Only admit a node that lost its data directory; never wipe a node that has its data."),
+    ] = False,
+    discards: Annotated[
+        bool,
+        typer.Option("--discard-old-data", help="Delete the node's old data to make room. This cannot be rolled back."),
     ] = False,
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    The node keeps its vote. At the end, its data is compared with the leader's.
+    A healthy or damaged node keeps its vote. A node with an empty or outdated directory is admitted anew.
+    The leader's data is compared with another voter's first, and with the node's at the end.
     The command is safe to repeat, and finishes a run that was killed.
     It needs the role admin.
     """
     with reporting(session):
-        _rejoin(session, node, driver, backup, blank=blank)
-
-
-def _rejoin(session: Session, node: int, driver: str | None, backup: str | None, *, blank: bool) -> None:
-    if session.settings.engine is Engine.ETCD:
-        _rejoin_member_of_etcd(session, node, driver, backup)
-        return
-    if backup is not None:
-        raise usage("--backup is for members of etcd", Advice("to save a backup", Command("backup save", FILE)))
-    _check_known(session.observe(), node)
-    params = RejoinParams(node=node, driver=driver_name(session, node, driver), timeout_s=session.timeout_s, blank=blank)
-    start(session, RejoinBlank(params) if blank else Rejoin(params))
+        if session.settings.engine is Engine.ETCD:
+            if discards:
+                raise usage("--discard-old-data does not work on etcd", "free space on the member's disk instead")
+            _rejoin_member_of_etcd(session, node, driver, backup)
+            return
+        _check_known(session.observe(), node)
+        name = driver_name(session, node, driver)
+        params = RejoinParams(node=node, driver=name, timeout_s=session.timeout_s, blank=blank, discards=discards)
+        rejoin(session, params, driver or process_driver(session, node))
 
 
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 import msgspec
 
@@ -19,7 +18,7 @@ def explain_runbook(
     session: Session, observed: Observation, name: str, params: object, plan: Plan, findings: Sequence[Finding]
 ) -> None:
     """Explain a runbook. By default the effect is that `plan.node` is away for a while."""
-    meaning = _RUNBOOKS.get(name, _one_away)(observed, plan.node)
+    meaning = (_rejoin if name in {"rejoin-node", "etcd-rejoin-node"} else _one_away)(observed, plan.node)
     judged = msgspec.structs.replace(plan, name=name, findings=findings)
     show_explanations(session, [explanation_of(observed, meaning, judged, params)])
 
@@ -48,10 +47,3 @@ def _rejoin(observed: Observation, node: int | None) -> Meaning:
             Command("runs resume", RUN),
         ),
     )
-
-
-_RUNBOOKS: Final[Mapping[str, Callable[[Observation, int | None], Meaning]]] = {
-    "rejoin-node": _rejoin,
-    "etcd-rejoin-node": _rejoin,
-}
-"""Runbooks with an effect beyond one node being away."""

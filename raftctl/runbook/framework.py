@@ -37,7 +37,7 @@ again from its journal. An *undo* is the rollback of one step. Rules for steps:
 1. Everything that must survive a crash is in the runbook's `state`, which is rebuilt from the
    journal. The end of a step saves the state. `run.save()` does so in the middle of a step, *before* a
    change that cannot be detected afterwards. The next step may run in another process.
-2. `precheck`, `rules` and `verify` only read. If `precheck` raises or a rule fails, the step has
+2. `precheck`, `rules` and `verify` change no data. If `precheck` raises or a rule fails, the step has
    not started. `verify` raises unless the effect is observed.
 3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So `do`
    states its goal (`steps/goal.py`), or does only what is safe to repeat.
@@ -52,21 +52,22 @@ again from its journal. An *undo* is the rollback of one step. Rules for steps:
    The rules are checked immediately before the step, and again by `run.guard()` before each such
    action within the step. Drivers call `run.guard()`, which fails for a step without rules.
 8. An undo puts back what the state has recorded, and never starts what did not run. `try_tools`
-   finds a machine that cannot be reached before the first change. `run.for_each` goes on past a
-   member that fails.
+   finds a machine that cannot be reached before the first change.
 
 A failure or Ctrl-C rolls back the started steps in reverse order. If an undo fails, the steps on
 other nodes are still rolled back. A lost lock or an unwritable journal stops the run where it is. Unwritable
 output is not a failure, as the journal has the record.
 A process that dies rolls nothing back: its journal shows which steps started, and the lock expires.
-Source: docs/decisions/0013-a-run-is-its-journal.md; sagas (Garcia-Molina and Salem 1987).
+Source: docs/internals/design.md; sagas (Garcia-Molina and Salem 1987).
 """
 
 from __future__ import annotations
 
 import abc
+import functools
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -78,14 +79,19 @@ from raftctl.actions.settling import Settling
 from raftctl.advice import Advice, Command, Hint, Labelled, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal, with_overrides
 from raftctl.client.interface import ClusterClient
+from raftctl.client.progress import await_last_entry
+from raftctl.client.unconfirmed_changes import operator_and_host
+from raftctl.cluster.node_hosts import host_of_member
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.sites import Site, site_among
 from raftctl.deadline import Deadline, poll
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.journal import Journal, restated
-from raftctl.runbook.lock import ClusterLock
+from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock
+from raftctl.runbook.past_runs import PastRun, remember
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.runbook.waiting import wait_for
 from raftctl.session import Session
@@ -103,7 +109,7 @@ _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, E
 """These exit codes say that nothing was changed."""
 _GUARD_EVERY_S: Final = 1.0
 """How often the rules are checked while a step waits for a person."""
-_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
+_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where", "discards"})
 """Parameters that say how a run is done, not what it is for."""
 
 
@@ -151,7 +157,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     title: str
     do: Callable[[Run], str]
-    precheck: Callable[[Run], None] = _nothing
+    precheck: Callable[[Run], object] = _nothing
     rules: Rules | None = None
     verify: Callable[[Run], None] = _nothing
     undo: Callable[[Run], object] | None = None
@@ -195,9 +201,26 @@ class Runbook(abc.ABC):
         return self.name.removeprefix("etcd-") + ("" if self.node is None else f" of node {self.node}")
 
     @property
+    def needs_nodes(self) -> bool:
+        """Whether a node must answer. If not, the cluster's id may be unknown, so its name identifies the cluster."""
+        return not self.replaces_cluster
+
+    def takes_lock(self, facts: Facts, observed: Observation) -> bool:  # noqa: ARG002 (overrides need them)
+        """Return whether a run with this state takes the cluster's lock."""
+        return not self.replaces_cluster
+
+    @property
     def goal(self) -> str:
         """A digest of what the run is for. The digest is equal if the same command is typed again."""
-        wanted = {name: value for name, value in msgspec.structs.asdict(self.params).items() if name not in _MEANS}
+        return self._goal_of(self.params)
+
+    @property
+    def goals(self) -> Collection[str]:
+        """The goals of the unfinished runs that this run replaces. It can continue only a run with its own `goal`."""
+        return [self.goal]
+
+    def _goal_of(self, params: msgspec.Struct) -> str:
+        wanted = {name: value for name, value in msgspec.structs.asdict(params).items() if name not in _MEANS}
         return hashlib.sha256(
             msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
         ).hexdigest()
@@ -266,7 +289,11 @@ class Runbook(abc.ABC):
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (overrides need the run)
         """Return the results of a finished run; by default its state."""
-        return {name: value for name, value in facts_of(self.state).items() if name not in {"took_over", "repairs"}}
+        return {
+            name: value
+            for name, value in facts_of(self.state).items()
+            if name == "cluster" or name not in State.__struct_fields__
+        }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> Sequence[Part]:
         """Return the receipt for people."""
@@ -297,15 +324,27 @@ class Run:
         self._lock = lock
         self.is_resumed = bool(progress.begun)
         """Whether an earlier process has begun the run, and this process has not finished a step yet."""
+        self.inherited_steps = frozenset(progress.begun)
+        """The steps that an earlier process has begun. Any time may have passed since."""
         self.is_abort_refused = False
         """Whether the run ends only because it was too late for `runs abort`, so that nothing has failed."""
         self._step = ""
         self._guarded: tuple[str, Rules | None] = ("", None)
-        runbook.state = state_of(progress.facts, runbook.state_type)
+        self.sources: Collection[int] = ()
+        """The nodes whose data this process has accepted as the source of a rebuild."""
+        self.state = runbook.state = state_of(progress.facts, runbook.state_type)
         self._saved = facts_of(runbook.state)
 
     def has_begun(self, step: str) -> bool:
         return step in self.progress.begun
+
+    def host_of(self, node: int) -> str:
+        """Return the host of a member's machine."""
+        return host_of_member(self.session.seen or self.client.observe(), node)
+
+    def site_of(self, node: int) -> Site:
+        """Return how a member was run when the command began, because the member may be stopped by now."""
+        return site_among((self.session.seen or self.client.observe()).statuses, node)
 
     # -- journal -----------------------------------------------------------------------------------
 
@@ -361,6 +400,28 @@ class Run:
             self.write("note", step=self._step, message=message)
         self.output.note(f"      {message}")
 
+    def quote(self, line: str) -> None:
+        """Show a command that a step runs, or a line of its output."""
+        self.output.note(f"      | {line}")
+
+    def remember(self, outcome: str = "unfinished") -> None:
+        """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
+        runbook, state = self._runbook, self.state
+        counts = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
+        can_write = outcome != "unfinished" or (self._lock.is_held and not runbook.has_stopped_writes(self))
+        if (state.took_over or counts) and can_write and not isinstance(self._lock, NoLock):
+            entry = PastRun(
+                run=self.run_id,
+                cluster_id=self.cluster_id,
+                goal=runbook.goal,
+                operator=operator_and_host(),
+                outcome=outcome,
+                at=ClusterClock(self.client).now(),
+                took_over=state.took_over,
+                repaired=runbook.node if counts else None,
+            )
+            remember(self.session, entry)
+
     # -- waiting -----------------------------------------------------------------------------------
 
     def poll(self, seconds: float, every_s: float = 0.1, *, guarded: bool = False) -> Callable[[], bool]:
@@ -406,13 +467,28 @@ class Run:
 
         A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
-        observed = self.client.observe()
+        observed = self._observe_progress(())
         settling, is_first = Settling(self.session, observed), True
         while refusal(found := self.overridden(rules(self, observed)), "") and (is_first or settling.again(observed)):
             if self._lock.is_taken and not is_first:
                 self._lock.keep()
-            observed, is_first = self.client.observe(full_timeout_for=ALL_NODES), False
+            observed, is_first = self._observe_progress(ALL_NODES), False
         return found
+
+    def _observe_progress(self, full_timeout_for: Container[int]) -> Observation:
+        """Return a poll in which a member is up only if it has stored a fresh entry.
+
+        On an idle cluster, only a write reveals a disk that hangs. The write is a renewal of the lock, so a
+        run that is only planned writes nothing. Neither does a run on a cluster without a spare voter: no
+        rule then relies on a spare voter, and a repair must not wait for a write.
+        """
+        observe = functools.partial(self.client.observe, full_timeout_for=full_timeout_for)
+        observed = observe()
+        quorum = observed.quorum
+        if not self._lock.is_taken or quorum.reachable + quorum.heard <= quorum.needed:
+            return observed
+        self._lock.renew()
+        return await_last_entry(observe(), observe)
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the findings with the run's `--override` applied. The option may name rules of other steps."""
@@ -444,25 +520,6 @@ class Run:
         if self._guarded[1] is not None:
             self.guard()
 
-    def for_each(self, nodes: Iterable[int], act: Callable[[int], object]) -> None:
-        """Call `act` for each node, and continue after `act` has failed for a node.
-
-        Raises:
-            CtlError: The first failure, with the nodes that are left.
-        """
-        failed: dict[int, CtlError] = {}
-        for node in nodes:
-            try:
-                act(node)
-            except CtlError as error:
-                if error.code == "lock_lost":
-                    raise
-                failed[node] = error
-        if failed:
-            first = next(iter(failed.values()))
-            reasons = "; ".join(f"node {node}: {error.message}" for node, error in failed.items())
-            raise CtlError(first.code, f"the step failed on {node_list([*failed])}: {reasons}", hint=first.hint)
-
     # -- forward -----------------------------------------------------------------------------------
 
     def forward(self, runbook: Runbook) -> None:
@@ -489,6 +546,9 @@ class Run:
         self._enter(step)
         self.write("step_begun", step=step.name)
         self._lock.keep()
+        if self.state.repairs and step.undo is not None and not self.state.is_attempt:
+            self.state.is_attempt = True
+            self.remember()
         # Printed after the lock is written, so that `status` is never behind the output.
         self.output.note(self.output.tone(title, Tone.STRONG))
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
@@ -540,6 +600,7 @@ class Run:
             return self._past_point_of_no_return(runbook, error, final.message)
         if failed:
             left = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
+            left += self._nodes_down()
             return self.needs_attention(runbook, CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
         return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
 
@@ -589,12 +650,21 @@ class Run:
         if undone and not gone and self._runbook.rolled_back:
             text = f"rolled back, and {self._runbook.rolled_back}"
         text += "".join(f"; {why}, so it was not touched" for why in gone)
+        text += self._nodes_down() if undone else ""
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         if not undone and not gone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
         return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
+
+    def _nodes_down(self) -> str:
+        """Return the end of a message that names the members which are down. A wrong command may have stopped any node."""
+        with suppress(CtlError):
+            observed = self.client.observe(full_timeout_for=ALL_NODES)
+            if down := [node for node in observed.down if (status := observed.status(node)) is None or status.stopped]:
+                return f"; but {node_list(down, 'is', 'are')} down or unreachable"
+        return ""
 
     def _past_point_of_no_return(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""

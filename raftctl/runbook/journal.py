@@ -6,10 +6,9 @@ record contains its own SHA-256 and the SHA-256 of the previous record, so a cha
 detected. Only the last line may be incomplete, after a crash during its write. The step of that line had not
 started. The line is cut off when the run is resumed. Rules:
 1. The process that has the file open for writing holds the file's lock, so only one process executes the run.
-   The
-lock ends with the process.
+   The lock ends with the process.
 2. The file contains everything that the run needs, so the run can be resumed on another machine.
-Source: docs/decisions/0013-a-run-is-its-journal.md; write-ahead logging.
+Source: docs/internals/design.md; write-ahead logging.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ import os
 import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -50,6 +50,43 @@ RESUMABLE: Final = frozenset({"unfinished", "needs_attention"})
 """Outcomes of runs that can be resumed or aborted."""
 
 
+class RunBegun(msgspec.Struct, frozen=True, kw_only=True):
+    """The first record of a journal, with its fields in the order in which they are written.
+
+    Every field has a default, because the journal of an earlier release may lack it.
+
+    Attributes:
+        journal: The version of the format.
+        command: The name of the runbook.
+        members: The URLs that answered when the run was planned.
+        addresses: The URL of each member, by its id.
+        tier: The confirmation that the plan needed.
+        rules: The results of the plan's rules.
+        facts: The state with which the run begins.
+        steps: The names of all steps.
+    """
+
+    journal: int = FORMAT
+    command: str = ""
+    params: dict[str, Any] = {}
+    cluster: str = ""
+    context: str | None = None
+    endpoints: list[str] = []
+    members: list[str] = []
+    addresses: dict[str, str] = {}
+    node: int | None = None
+    tier: str = ""
+    reason: str | None = None
+    overrides: list[str] = []
+    operator: str = ""
+    version: str = ""
+    rules: list[Record] = []
+    cluster_id: str = ""
+    run: str = ""
+    facts: dict[str, Any] = {}
+    steps: list[str] = []
+
+
 def runs_path() -> Path:
     return state_path() / "runs"
 
@@ -65,10 +102,8 @@ def _create_unique(folder: Path, prefix: str) -> tuple[Path, int]:
     """
     while True:
         path = folder / f"{prefix}-{secrets.token_hex(2)}.jsonl"
-        try:
+        with suppress(FileExistsError):
             return path, os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
-        except FileExistsError:
-            continue
 
 
 class Journal:
@@ -172,6 +207,7 @@ class RunFile(msgspec.Struct, frozen=True):
         broken_at: The first line that does not match the lines before it, or None.
         head: The digest of the last valid record.
         torn_bytes: The length of an incomplete last line.
+        began: The first record. It has only defaults if the journal has no such record.
     """
 
     run_id: str
@@ -181,10 +217,11 @@ class RunFile(msgspec.Struct, frozen=True):
     head: str
     whole_bytes: int
     torn_bytes: int
+    began: RunBegun
 
     @property
-    def began(self) -> Record:
-        return self.records[0] if self.records else {}
+    def began_at(self) -> str | None:
+        return self.records[0].get("at") if self.records else None
 
     @property
     def outcome(self) -> str:
@@ -230,8 +267,10 @@ class RunFile(msgspec.Struct, frozen=True):
                 f"the run cannot be continued, because line {self.broken_at} of {self.path} or an earlier line was changed"
             )
             raise CtlError("journal_damaged", message, hint=hint)
-        if self.began.get("journal", FORMAT) > FORMAT:
-            message = f"{self.path} has format {self.began['journal']}, but this version of raftctl reads only formats up to {FORMAT}"
+        if self.began.journal > FORMAT:
+            message = (
+                f"{self.path} has format {self.began.journal}, but this version of raftctl reads only formats up to {FORMAT}"
+            )
             raise CtlError(
                 "journal_damaged", message, hint="use the version of raftctl that started the run, or a later one"
             )
@@ -250,7 +289,7 @@ def read_runs() -> Iterator[RunFile]:
 
 def _began_at(run: RunFile) -> str:
     """Return the start time as digits, with milliseconds. For a journal without a record, the time comes from the run id."""
-    digits = re.sub(r"\D", "", str(run.began.get("at") or run.run_id[: len("20261126T115027Z")]))
+    digits = re.sub(r"\D", "", str(run.began_at or run.run_id[: len("20261126T115027Z")]))
     return digits.ljust(len("20261126115027834"), "0")
 
 
@@ -263,8 +302,8 @@ def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
         cluster: The name of the cluster, or None for any cluster.
         cluster_id: The id of the cluster, or an empty string for any cluster of that name.
     """
-    runs = [run for run in read_runs() if cluster in {None, run.began.get("cluster")} and run.outcome in RESUMABLE]
-    runs = [run for run in runs if not cluster_id or run.began.get("cluster_id", "") in {"", cluster_id}]
+    runs = [run for run in read_runs() if cluster in {None, run.began.cluster} and run.outcome in RESUMABLE]
+    runs = [run for run in runs if not cluster_id or run.began.cluster_id in {"", cluster_id}]
     return [run for run in runs if not is_running(run.path)]
 
 
@@ -330,7 +369,13 @@ def _run_of(path: Path, data: bytes) -> RunFile:
             break
         records.append(record)
         previous = str(record["sha256"])
-    return RunFile(path.stem, path, tuple(records), broken_at, previous, len(whole) + len(newline), len(torn))
+    try:
+        began = msgspec.convert(records[0] if records else {}, RunBegun)
+    except msgspec.ValidationError:
+        version = records[0].get("journal")  # a later format may give its fields other types
+        is_later = isinstance(version, int) and version > FORMAT
+        began, broken_at = (RunBegun(journal=records[0]["journal"]), broken_at) if is_later else (RunBegun(), 1)
+    return RunFile(path.stem, path, tuple(records), broken_at, previous, len(whole) + len(newline), len(torn), began)
 
 
 def _checked(line: bytes, previous: str, number: int) -> Record | None:
@@ -388,7 +433,7 @@ def read_copy(source: Path) -> RunFile:
 def _copied_run(source: Path, data: bytes) -> RunFile:
     run = _run_of(source, data)
     run.check_intact()
-    run_id = str(run.began.get("run", ""))
+    run_id = run.began.run
     if _RUN_ID.fullmatch(run_id) is None:
         hint = Advice("export the journal on the other machine", Command("runs export", RUN))
         raise CtlError("journal_damaged", f"{source} contains no run id", hint=hint)

@@ -33,9 +33,9 @@ from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, Stage, decode
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.runs import command_of
-from raftctl.client.interface import ClusterClient
+from raftctl.client.interface import ClusterClient, find_key
 from raftctl.client.unconfirmed_changes import operator
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ignoring
 from raftctl.runbook.journal import RESUMABLE, either, find_run, has_journal, is_running, now_text
 from raftctl.text import human_seconds, printable
 
@@ -129,12 +129,8 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
     Raises:
         CtlError: The cluster cannot answer.
     """
-    try:
-        value = client.kv_get(LOCK_KEY, consistency="stale" if stale else "linearizable")
-    except CtlError as error:
-        if error.code == "key_not_found":
-            return None
-        raise
+    if (value := find_key(client, LOCK_KEY, "stale" if stale else "linearizable")) is None:
+        return None
     holder = decode_holder(value.value)
     return HeldLock(holder, value.revision, holder.left_s((clock or ClusterClock(client)).now()))
 
@@ -337,11 +333,8 @@ class ClusterLock:
 
     def _take_over(self) -> bool:
         """Take the lock for a resumed run; return False if another run has it."""
-        try:
+        with ignoring("locked"):
             self._take(force=False, resuming=True)
-        except CtlError as error:
-            if error.code != "locked":
-                raise
         return self.is_held
 
     def release(self) -> None:
@@ -383,7 +376,7 @@ class ClusterLock:
 
 
 class NoLock(ClusterLock):
-    """The lock of a run that replaces the cluster. This lock is always held, and is written nowhere."""
+    """The lock of a run that needs none. This lock is always held, and is written nowhere."""
 
     def _read(self) -> None:
         return None

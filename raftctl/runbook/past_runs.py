@@ -16,11 +16,13 @@ from typing import Final
 
 import msgspec
 
+from raftctl.client.interface import find_key
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.journal import RunFile, unfinished_runs
+from raftctl.runbook.lock import ClusterClock
 from raftctl.session import Session
-from raftctl.text import printable
+from raftctl.text import human_seconds, printable
 
 PAST_RUNS_KEY: Final = b"raftctl/runs"
 _KEPT: Final = 50
@@ -34,7 +36,7 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
         outcome: The outcome in the run's journal; `unfinished` until the run ends.
         at: When the entry was written, by the clocks of the cluster.
         took_over: The unfinished runs whose work this run has taken over.
-        repaired: The node that the run rebuilt because the node was faulty.
+        repaired: The node that the run began to rebuild because the node was faulty.
     """
 
     run: str
@@ -60,7 +62,7 @@ def read_past_runs(session: Session, observed: Observation) -> list[PastRun]:
     Raises:
         CtlError: The cluster cannot answer.
     """
-    entries = _read(session, "linearizable" if observed.quorum.reached and observed.leader is not None else "stale")
+    entries, _ = _read(session, "linearizable" if observed.quorum.reached and observed.leader is not None else "stale")
     return [one for one in entries if one.cluster_id == observed.cluster_id]
 
 
@@ -81,7 +83,24 @@ def open_runs(session: Session, observed: Observation) -> list[RunFile]:
     """Return the runs of this machine that no process is running and no other run has taken over, the latest first."""
     runs = unfinished_runs(observed.cluster or session.settings.context_name or "", observed.lasting_id)
     past = visible_past_runs(session, observed) if runs and observed.statuses else []
+    return not_taken_over(runs, past)
+
+
+def not_taken_over(runs: Sequence[RunFile], past: Sequence[PastRun]) -> list[RunFile]:
     return [run for run in runs if successor_of(run.run_id, past) is None]
+
+
+def why_too_soon(session: Session, observed: Observation, node: int | None) -> str:
+    """Return why `doctor --fix` may not begin another rebuild of a node, or an empty string."""
+    interval_s = session.flags.rebuild_interval_s
+    try:
+        attempts = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
+    except CtlError as error:
+        return f"it is unknown when node {node} was last rebuilt: {error.message}"
+    if attempts and ClusterClock(session.client).now() - attempts[-1].at < dt.timedelta(seconds=interval_s):
+        within = human_seconds(interval_s)
+        return f"node {node} needed a rebuild less than {within} ago, in {attempts[-1]}, so check its disk and memory first"
+    return ""
 
 
 def open_run(session: Session, observed: Observation) -> str | None:
@@ -92,24 +111,20 @@ def open_run(session: Session, observed: Observation) -> str | None:
 def remember(session: Session, entry: PastRun) -> None:
     """Add an entry, or replace the earlier entry of the same run. A failure is only a warning."""
     try:
-        entries = [one for one in _read(session, "linearizable") if one.run != entry.run]
-        value = msgspec.json.encode([*entries, entry][-_KEPT:])
-        session.client.kv_put(PAST_RUNS_KEY, value, revision=None, create=False, request_id=secrets.token_hex(16))
+        entries, revision = _read(session, "linearizable")
+        value = msgspec.json.encode([*(one for one in entries if one.run != entry.run), entry][-_KEPT:])
+        session.client.kv_put(PAST_RUNS_KEY, value, revision=revision, create=False, request_id=secrets.token_hex(16))
     except CtlError as error:
         session.output.warn(
             f"cannot record run {entry.run} in the cluster, so other machines may not see it: {error.message}"
         )
 
 
-def _read(session: Session, consistency: str) -> list[PastRun]:
+def _read(session: Session, consistency: str) -> tuple[list[PastRun], int | None]:
+    """Return the entries, and the revision of their key. The etcd client overwrites a key only with its revision."""
+    if (found := find_key(session.client, PAST_RUNS_KEY, consistency)) is None:
+        return [], None
     try:
-        entries = msgspec.json.decode(
-            session.client.kv_get(PAST_RUNS_KEY, consistency=consistency).value, type=list[PastRun]
-        )
+        return [one for one in msgspec.json.decode(found.value, type=list[PastRun]) if one.at.tzinfo], found.revision
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        return []  # a value that cannot be decoded counts as no entries
-    except CtlError as error:
-        if error.code != "key_not_found":
-            raise
-        return []
-    return [one for one in entries if one.at.tzinfo is not None]
+        return [], found.revision  # a value that cannot be decoded counts as no entries

@@ -25,8 +25,8 @@ def receipt_of(journal: Journal) -> dict[str, Any]:
     file = read_run(journal.path)
     began, ended = file.began, file.records[-1]
     return {
-        **{name: began.get(name) for name in _KEPT},
-        "began_at": began["at"],
+        **{name: getattr(began, name) for name in _KEPT},
+        "began_at": file.began_at,
         "finished_at": ended["at"],
         "attempts": 1 + sum(record["event"] == "run_resumed" for record in file.records),
         **ended.get("receipt", {}),
@@ -65,5 +65,5 @@ def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path:
     kept: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:
         kept = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
-        lines += [f"  receipt:   {path}", f"  sha256:    {kept['sha256']}"]
+        lines += [f"  receipt:   {path}", f"  file hash: {kept['sha256']}"]
     session.output.show("receipt", data | {"receipt": kept}, lines, names=[data["run"]])

@@ -8,11 +8,14 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from raftctl.errors import CtlError
+from raftctl.runbook.apply.planning import ApplyParams
+from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.builtin.drain import Drain, DrainParams
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
 from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
+from raftctl.runbook.builtin.rolling_reboot import RollingReboot
 from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
@@ -20,7 +23,7 @@ from raftctl.runbook.etcd.restart import EtcdRestart
 from raftctl.runbook.etcd.restore import EtcdRestore
 from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
 from raftctl.runbook.framework import Runbook
-from raftctl.runbook.journal import Record
+from raftctl.runbook.journal import RunBegun
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 
 P = TypeVar("P")
@@ -43,20 +46,22 @@ RUNBOOKS: Final[Mapping[str, Callable[[Mapping[str, Any]], Runbook]]] = {
     "etcd-rolling-restart": _of(EtcdRestart, RestartParams),
     "etcd-restore": _of(EtcdRestore, EtcdRestoreParams),
     "rolling-restart": _of(RollingRestart, RestartParams),
+    "rolling-reboot": _of(RollingReboot, RestartParams),
+    "cluster-apply": _of(Apply, ApplyParams),
     "drain": _of(Drain, DrainParams),
     "recover-finish": _of(FinishRecovery, GrowParams),
     "runbook": _of(FileRunbook, FileParams),
 }
 
 
-def runbook_of(began: Record) -> Runbook:
+def runbook_of(began: RunBegun) -> Runbook:
     """Return the runbook of a run, from its journal's first record.
 
     Raises:
         CtlError: `journal_damaged` if this version has no such runbook, or if the runbook has different
             parameters.
     """
-    command = str(began.get("command"))
+    command = began.command
     make = RUNBOOKS.get(command)
     if make is None:
         known = ", ".join(RUNBOOKS)
@@ -64,7 +69,7 @@ def runbook_of(began: Record) -> Runbook:
             "journal_damaged", f"this version of raftctl has no runbook {command!r}", hint=f"known runbooks: {known}"
         )
     try:
-        return make(began["params"])
-    except (msgspec.ValidationError, KeyError) as error:
+        return make(began.params)
+    except msgspec.ValidationError as error:
         message = f"the journal has invalid parameters for {command}: {error}"
         raise CtlError("journal_damaged", message, hint="use the version of raftctl that started the run") from error

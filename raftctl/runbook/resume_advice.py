@@ -28,7 +28,7 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     if not file.next_commands:
         return see("runs show", file.run_id)
     resume, *abort = file.next_commands
-    overrides = file.began.get("overrides", [])
+    overrides = file.began.overrides
     try:
         runbook = runbook_of(file.began)
         run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), file.progress, overrides)

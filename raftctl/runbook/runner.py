@@ -4,7 +4,7 @@ The journal exists before the lock is taken, so the holder of a lock always has 
 completed steps are read from the journal, and the runbook carries out or rolls back the remaining steps.
 
 A script may repeat its command whatever happened to the last attempt. So `start` first looks for
-an unfinished run with the same goal:
+an unfinished run with the same goal, and `decide` says what follows:
 
 - If the run's journal is on this machine and its process is gone, the run is resumed at once.
 - If another run has finished the work (`past_runs.py`), the journal is closed and nothing is changed.
@@ -15,9 +15,10 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from typing import Final
+import enum
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -27,7 +28,7 @@ from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling
 from raftctl.advice import NO_ADVICE, Advice, Command, see
-from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
+from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
 from raftctl.client.etcd.etcd_client import EtcdClient
@@ -39,22 +40,22 @@ from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import AS_REQUESTED, Plan, Run, Runbook
 from raftctl.runbook.journal import (
-    FORMAT,
     RESUMABLE,
     Journal,
+    RunBegun,
     RunFile,
     find_run,
     naming_unfinished,
     restated,
     unfinished_runs,
 )
-from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock, release_finished
+from raftctl.runbook.lock import ClusterLock, NoLock, release_finished
 from raftctl.runbook.outcome import fields_of_result, reporting
-from raftctl.runbook.past_runs import PastRun, open_runs, remember, successor_of, visible_past_runs
+from raftctl.runbook.past_runs import PastRun, not_taken_over, open_runs, successor_of, visible_past_runs, why_too_soon
 from raftctl.runbook.plans import announce_plan, rest_of, sentences, show_plan, steps_left
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
-from raftctl.runbook.state import facts_of
+from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps.goal import LEADER_CHANGED
 from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run, visible_lock
 from raftctl.session import Session
@@ -67,72 +68,106 @@ _TAKEN_OVER: Final = "taken_over"
 # -- start -----------------------------------------------------------------------------------------
 
 
-def start(session: Session, runbook: Runbook) -> None:
-    """Plan, confirm and run; with `--dry-run` only plan.
+class Course(enum.Enum):
+    """What a command does about the earlier runs with its goal."""
+
+    START = enum.auto()
+    RESUME = enum.auto()
+    TAKE_OVER = enum.auto()
+    NOTHING = enum.auto()
+
+
+def decide(
+    runbook: Runbook, dead: Sequence[str], past: Sequence[PastRun], *, holds: bool, resumable: Collection[str]
+) -> tuple[Course, str, str]:
+    """Return what a command does, the earlier run that causes this, and why if the command does nothing.
+
+    The function is pure. A new run also takes over a run that only the lock knows of, because the lock may
+    expire while the plan is made.
+
+    Args:
+        dead: This machine's unfinished runs with the command's goal whose process is gone, the latest first.
+        past: What the cluster remembers of runs, the oldest first.
+        holds: Whether the result of a finished run would still hold.
+        resumable: The dead runs that the command can continue in their own journals.
+    """
+    successors = {run_id: successor_of(run_id, past) for run_id in dead}
+    left = [run_id for run_id, successor in successors.items() if successor is None]
+    for run_id, successor in successors.items():
+        if holds and successor is not None and successor.outcome == "done":
+            return Course.NOTHING, successor.run, successor.what_became_of(run_id)
+    if left and left[0] in resumable:
+        return Course.RESUME, left[0], ""
+    if left:  # a runbook that replaces the cluster judges unfinished runs by its own rules
+        return (Course.START, "", "") if runbook.replaces_cluster else (Course.TAKE_OVER, left[0], "")
+    done = [one for one in past if (one.goal, one.outcome) == (runbook.goal, "done")]
+    if holds and runbook.happens_once and done:
+        return Course.NOTHING, done[-1].run, f"{runbook.title} was already done by {done[-1]}"
+    return Course.START, "", ""
+
+
+class DeadRuns(NamedTuple):
+    """This machine's unfinished runs with a runbook's goals (the latest first), a poll, and the cluster's past runs."""
+
+    files: Sequence[RunFile] = ()
+    observed: Observation = Observation(nodes=())
+    past: Sequence[PastRun] = ()
+
+
+def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> None:
+    """Plan, confirm and run; with `--dry-run` only plan. `found` is the result of `dead_runs`, if the caller has it.
 
     Raises:
         CtlError: `refused` if a rule fails before any change. Otherwise the error says how the run ended.
     """
     with reporting(session, runbook):
-        own = [] if session.explains else _with_goal_of(runbook, unfinished_runs(None, ""))
-        if own or (runbook.happens_once and not session.explains):
-            observed = session.seen or session.client.observe()
-            own = [file for file in own if _is_of_cluster(session, file, observed, by_name=runbook.replaces_cluster)]
-            session.members_before_run = own[0].began.get("addresses", {}) if own else {}
-            past = visible_past_runs(session, observed) if observed.statuses else []
-            if _is_done_already(session, runbook, observed, own, past):
-                return
-            own = [file for file in own if successor_of(file.run_id, past) is None]
-            if own and _can_be_resumed_by(session, runbook, observed, own[0]):
-                _go_on(session, own[0].run_id, undo=False, typed=runbook)
-                return
-        # A runbook that replaces the cluster judges unfinished runs by its own rules.
-        _start(session, runbook, [] if runbook.replaces_cluster else own)
+        dead, observed, past = found or dead_runs(session, runbook)
+        for file in () if session.flags.dry_run else dead:
+            if (successor := successor_of(file.run_id, past)) is not None:
+                _close(file.run_id, *_ending_by(successor, file.run_id))
+        left = not_taken_over(dead, past)
+        session.members_before_run = dead[0].began.addresses if dead else {}
+        resumable = [file.run_id for file in left[:1] if _can_be_resumed_by(session, runbook, observed, file)]
+        holds = bool(past) and runbook.still_holds(observed)
+        course, run_id, why = decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
+        replaced = left if course is Course.TAKE_OVER else []
+        if course is Course.NOTHING:
+            held = None if session.flags.dry_run else visible_lock(session, observed)
+            if held is not None and held.holder.run == run_id:
+                release_finished(session.client, held)
+            _show_unchanged(session, runbook, observed.cluster, run_id, why)
+        elif course is Course.RESUME:
+            _go_on(session, run_id, undo=False, typed=runbook)
+        elif (planned := approve(session, runbook, replaced)) is not None:
+            _begin(session, runbook, planned, [file.run_id for file in replaced])
 
 
-def _with_goal_of(runbook: Runbook, files: Sequence[RunFile]) -> list[RunFile]:
+def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
+    """Return the dead runs. Nothing is asked of the cluster if no earlier run can matter to the command."""
     found = []
-    for file in files:
+    for file in unfinished_runs(None, ""):
         with suppress(CtlError):  # the journal may name a runbook of another version
-            if file.next_commands and runbook_of(file.began).goal == runbook.goal:
+            if file.next_commands and runbook_of(file.began).goal in runbook.goals:
                 found.append(file)
-    return found
+    if session.explains or not (found or runbook.happens_once):
+        return DeadRuns()
+    observed = session.seen or session.client.observe()
+    session.check_name(observed.cluster or session.settings.context_name or "")
+    own = [file for file in found if _is_of_cluster(session, file, observed, by_name=not runbook.needs_nodes)]
+    return DeadRuns(own, observed, visible_past_runs(session, observed) if observed.statuses else [])
 
 
 def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
     """Return whether a run belongs to this cluster. `by_name` compares only the name, for a run that changes
     the cluster id.
     """
-    if by_name and session.settings.context_name == file.began.get("cluster"):
+    if by_name and session.settings.context_name == file.began.cluster:
         return True
-    return (observed.cluster, observed.cluster_id) == (file.began.get("cluster"), file.began.get("cluster_id", ""))
+    return (observed.cluster, observed.cluster_id) == (file.began.cluster, file.began.cluster_id)
 
 
-def _is_done_already(
-    session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile], past: Sequence[PastRun]
-) -> bool:
-    """Return whether the command has nothing left to do, and if so print that result.
-
-    The function also closes the runs of this machine that other runs have taken over.
-    """
-    taken = {file.run_id: successor for file in own if (successor := successor_of(file.run_id, past)) is not None}
-    done = [(one, one.what_became_of(run_id)) for run_id, one in taken.items() if one.outcome == "done"]
-    if runbook.happens_once and len(taken) == len(own):
-        done += [
-            (one, f"{runbook.title} was already done by {one}")
-            for one in past[::-1]
-            if (one.goal, one.outcome) == (runbook.goal, "done")
-        ]
-    session.check_name(observed.cluster or session.settings.context_name or "")
-    for run_id, successor in () if session.flags.dry_run else taken.items():
-        _close(run_id, _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run_id))
-    if not done or not runbook.still_holds(observed):
-        return False
-    held = None if session.flags.dry_run else visible_lock(session, observed)
-    if held is not None and held.holder.run == done[0][0].run:
-        release_finished(session.client, held)
-    _show_unchanged(session, runbook, observed.cluster, done[0][0].run, done[0][1])
-    return True
+def _ending_by(successor: PastRun, run_id: str) -> tuple[str, str]:
+    return _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run_id)
 
 
 def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation, file: RunFile) -> bool:
@@ -140,21 +175,31 @@ def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation
 
     The command must have the run's parameters, and must keep the run's finished steps.
     """
-    progress, means = file.progress, msgspec.to_builtins(runbook.params, str_keys=True) | {"timeout_s": None}
-    if not progress.begun or msgspec.json.decode(msgspec.json.encode(means)) != file.began["params"] | {"timeout_s": None}:
+    progress, begun = file.progress, runbook_of(file.began)  # a runbook adds the parameters that older journals lack
+    ours, theirs = (msgspec.json.decode(msgspec.json.encode(one.params)) | {"timeout_s": None} for one in (runbook, begun))
+    if not progress.begun or ours != theirs:
         return False
     kept = runbook.inherit(session, observed, file.progress)
     return kept is not None and kept.done == progress.done
 
 
-def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
-    """Begin a new run. `own` has this machine's dead runs with the same goal, which the new run replaces."""
+def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned | None:
+    """Plan a new run, and return the plan once it is confirmed. Return None if the plan is only to be shown.
+
+    `own` has this machine's dead runs with the same goal, which the new run replaces.
+    """
     observed, plan, findings, earlier, took_over = planned = _planned(session, runbook, own)
     if session.explains:
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
-        return
+        return None
+    if runbook.rebuilds and earlier is None and (why := why_too_soon(session, observed, runbook.node)):
+        raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
     other = current_run(session, observed) if earlier is None else None
     stopped = None if other is None or other.running or other.id in took_over else other
+    if session.flags.dry_run and refusal(findings, plan.what) is None:
+        progress = msgspec.structs.replace(earlier.progress if earlier else RunProgress(), facts=_facts_of(planned))
+        run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress, session.flags.override)
+        findings = [*findings, *_broken_tools(runbook, run)]
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
@@ -169,28 +214,32 @@ def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
         error.fields = {"other_run": other_run} if other_run else {}
         raise error
     if session.flags.dry_run:
-        return
+        return None
     warn_of(session, findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
-    _begin(session, runbook, planned, [file.run_id for file in own])
+    return planned
+
+
+def _facts_of(planned: Planned) -> Facts:
+    """Return the facts with which a run begins."""
+    facts = facts_of(planned.plan.state) if planned.plan.state is not None else {}
+    return facts | (planned.earlier.progress.facts if planned.earlier is not None else {})
 
 
 def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
     """Carry out a confirmed plan. `dead` has the runs whose lock the new run may take at once."""
-    observed, plan, findings, earlier, took_over = planned
+    observed, plan, _, earlier, took_over = planned
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
-    try:
+    with closing(journal):
         finishes = earlier.lock.holder if earlier else None
-        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, finishes, dead)
-        facts = facts_of(plan.state) if plan.state is not None else {}
-        facts |= earlier.progress.facts if earlier is not None else {}
+        facts = _facts_of(planned)
         facts |= {"took_over": took_over} if took_over else {}
         facts |= {"repairs": True} if _is_repair(session, runbook, observed) else {}
-        run = Run(session, runbook, journal, lock, RunProgress(dict(facts)), session.flags.override)
-        began = _began(session, runbook, plan, findings) | {"cluster_id": observed.cluster_id, "run": journal.run_id}
-        run.write("run_begun", **began, facts=facts, steps=[step.name for step in runbook.steps(run)])
+        lock = _lock_type(runbook, facts, observed)(session.client, journal.run_id, runbook.name, finishes, dead)
+        run = Run(session, runbook, journal, lock, RunProgress(facts), session.flags.override)
+        run.write("run_begun", **msgspec.structs.asdict(_began(runbook, run, planned)))
         if earlier is not None:
             _inherit(run, earlier)
         try:
@@ -204,13 +253,11 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             run.note(
                 "cannot lock the cluster, as it accepts no writes: make sure that no other operator changes its members"
             )
-        _take_over(runbook, run, lock)
+        _take_over(run)
         if run.progress.undoing:
             _undo(session, runbook, run, lock, journal, why="the interrupted run had already begun its rollback")
         else:
             _execute(session, runbook, run, journal, lock)
-    finally:
-        journal.close()
 
 
 def _take_lock(session: Session, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
@@ -252,44 +299,24 @@ def _inherit(run: Run, earlier: Takeover) -> None:
             run.write("step_done", step=step, facts={}, summary=by)
     if earlier.progress.undoing:
         run.write("undoing", why=f"started {by}")
-    run.is_resumed = True
+    run.is_resumed, run.inherited_steps = True, frozenset(earlier.progress.begun)
     run.show_progress()
 
 
-def _take_over(runbook: Runbook, run: Run, lock: ClusterLock) -> None:
+def _take_over(run: Run) -> None:
     """Close the runs that this run has taken over, so that no machine resumes them."""
-    for run_id in runbook.state.took_over:
+    for run_id in run.state.took_over:
         _close(run_id, _TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}")
-    if runbook.state.took_over and lock.is_held and not runbook.has_stopped_writes(run):
-        _remember(runbook, run, "unfinished")
+    run.remember()
 
 
 def _close(run_id: str, outcome: str, message: str) -> None:
     """End the journal of a run, if it is on this machine, unfinished, and not in use."""
     with suppress(CtlError):
         journal, file = Journal.reopen(run_id)
-        try:
+        with closing(journal):
             if file.outcome in RESUMABLE:
                 journal.write("run_ended", outcome=outcome, exit_code=0, message=message)
-        finally:
-            journal.close()
-
-
-def _remember(runbook: Runbook, run: Run, outcome: str) -> None:
-    state = runbook.state
-    has_rebuilt = state.repairs and outcome in {"done", "digest_mismatch"}
-    if (state.took_over or has_rebuilt) and not runbook.replaces_cluster:
-        entry = PastRun(
-            run=run.run_id,
-            cluster_id=run.cluster_id,
-            goal=runbook.goal,
-            operator=operator_and_host(),
-            outcome=outcome,
-            at=ClusterClock(run.client).now(),
-            took_over=state.took_over,
-            repaired=runbook.node if has_rebuilt else None,
-        )
-        remember(run.session, entry)
 
 
 def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
@@ -316,6 +343,8 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
             return planned
         last = planned
         failed = {item.rule for item in last.findings if item.verdict.refuses}
+        # If no node of raft_engine has answered, the poll has already waited for the full timeout.
+        with_full_timeout |= not observed.statuses and not isinstance(session.client, EtcdClient)
         is_unsure = not with_full_timeout and any(node.status is None for node in observed.nodes)
         if not failed or session.deadline.is_over or (session.flags.dry_run and not is_unsure):
             return last
@@ -340,7 +369,7 @@ def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fu
         CtlError: No node answers, and the runbook needs a node that answers.
     """
     slow = ALL_NODES if fully else ()
-    if runbook.replaces_cluster:
+    if not runbook.needs_nodes:
         return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
     return session.observe(full_timeout_for=slow, last=last)
 
@@ -372,29 +401,33 @@ def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     return restated(error, error.code, f"refused to {plan.what}: {failed}", unchanged=True)
 
 
-def _lock_type(runbook: Runbook) -> type[ClusterLock]:
-    return NoLock if runbook.replaces_cluster else ClusterLock
+def _lock_type(runbook: Runbook, facts: Facts, observed: Observation) -> type[ClusterLock]:
+    return ClusterLock if runbook.takes_lock(facts, observed) else NoLock
 
 
-def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding]) -> dict[str, object]:
+def _began(runbook: Runbook, run: Run, planned: Planned) -> RunBegun:
     """Return the first record of the journal."""
-    return {
-        "journal": FORMAT,
-        "command": runbook.name,
-        "params": runbook.params,
-        "cluster": plan.cluster,
-        "context": session.settings.context_name,
-        "endpoints": list(session.settings.endpoints),
-        "members": [node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
-        "addresses": addresses_in(session.seen) if session.seen and not isinstance(session.client, EtcdClient) else {},
-        "node": plan.node,
-        "tier": plan.tier,
-        "reason": session.flags.reason,
-        "overrides": list(session.flags.override),
-        "operator": operator_and_host(),
-        "version": __version__,
-        "rules": msgspec.to_builtins(list(findings), enc_hook=str),
-    }
+    session, plan = run.session, planned.plan
+    return RunBegun(
+        command=runbook.name,
+        params=msgspec.to_builtins(runbook.params, str_keys=True),
+        cluster=plan.cluster,
+        context=session.settings.context_name,
+        endpoints=list(session.settings.endpoints),
+        members=[node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
+        addresses=addresses_in(session.seen) if session.seen and not isinstance(session.client, EtcdClient) else {},
+        node=plan.node,
+        tier=plan.tier.value,
+        reason=session.flags.reason,
+        overrides=list(session.flags.override),
+        operator=operator_and_host(),
+        version=__version__,
+        rules=msgspec.to_builtins(list(planned.findings), enc_hook=str),
+        cluster_id=planned.observed.cluster_id,
+        run=run.run_id,
+        facts=run.progress.facts,
+        steps=[step.name for step in runbook.steps(run)],
+    )
 
 
 def _try_tools(runbook: Runbook, run: Run) -> None:
@@ -403,28 +436,36 @@ def _try_tools(runbook: Runbook, run: Run) -> None:
     Raises:
         CtlError: `refused` if a tool does not work.
     """
+    enforce(_broken_tools(runbook, run), f"run {runbook.title}")
+
+
+def _broken_tools(runbook: Runbook, run: Run) -> list[Finding]:
+    """Try the tools of all remaining steps, and return the rule `tools-work` if it fails."""
+    errors = []
     for step in () if run.progress.undoing else steps_left(runbook, run, undo=False):
         try:
-            step.try_tools(run)
+            with run.session.deadline.paused():
+                step.try_tools(run)
         except CtlError as error:
             if error.exit_code is not ExitCode.ATTENTION:
                 raise
-            message = f"the step '{step.title}' would fail: {error.message}"
-            raise CtlError("refused", message, unchanged=True, hint=error.hint, rule_ids=["tools-work"]) from error
+            errors.append(error)
+    measured, hint = "; ".join(dict.fromkeys(error.message for error in errors)), Advice(*(error.hint for error in errors))
+    return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)] if errors else []
 
 
 def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
     """Run the remaining steps, then write the receipt."""
-    with _releasing(runbook, run, journal, lock):
+    with _releasing(run, journal, lock):
         signals.interrupt_on_sigterm()
         run.forward(runbook)
         signals.ignore_all()
-        _remember(runbook, run, "done")
+        run.remember("done")
         run.write("run_ended", outcome="done", exit_code=0, receipt=runbook.receipt(run))
     _finish(session, runbook, journal)
 
 
-def _finish(session: Session, runbook: Runbook, journal: Journal) -> None:
+def _finish(session: Session, runbook: Runbook, journal: Journal, *, is_new: bool = True) -> None:
     data = receipt_of(journal)
     try:
         path = write_receipt(journal, data)
@@ -432,7 +473,8 @@ def _finish(session: Session, runbook: Runbook, journal: Journal) -> None:
         problem = f"the run is done, but its receipt cannot be written next to {journal.path}: {error.strerror}"
         session.output.warn(problem, "once there is space", Command("runs resume", journal.run_id))
         path = None
-    show_receipt(session, runbook, data | fields_of_result(journal.run_id) | {"outcome": "done", "changed": True}, path)
+    changed = is_new and data.get("changed", True)
+    show_receipt(session, runbook, data | fields_of_result(journal.run_id) | {"outcome": "done", "changed": changed}, path)
 
 
 def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: str, why: str) -> None:
@@ -443,7 +485,7 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
 
 
 @contextmanager
-def _releasing(runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
+def _releasing(run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
     """Release the lock when the run ends, and print the path of the journal if the run failed."""
     try:
         yield
@@ -452,7 +494,7 @@ def _releasing(runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) 
         if error.code == "needs_attention":
             lock.leave()
         else:
-            _remember(runbook, run, error.code)
+            run.remember(error.code)
             lock.release()
         raise
     lock.release()
@@ -492,17 +534,19 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     runbook, progress = typed or runbook_of(file.began), file.progress
     run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress, _overrides(session, file))
     run.run_id, undo = file.run_id, undo or progress.undoing
-    what, cluster = _what(runbook, file, undo=undo), str(file.began.get("cluster"))
+    what, cluster = _what(runbook, file, undo=undo), file.began.cluster
     left = sentences(steps_left(runbook, run, undo=undo), undo=undo) if file.next_commands else []
     plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
     notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
     try:
         if file.next_commands:
-            observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
+            observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
             if ending := _ending_elsewhere(session, runbook, run, observed):
                 plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"]), None
             else:
                 plan = rest_of(runbook, run, what, plan.tier, undo=undo)
+                if not undo:
+                    plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(runbook, run)])
     except CtlError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:
             raise
@@ -512,7 +556,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
         f"steps_{end}": [one["step"] for one in file.records if one["event"] == f"step_{end}"] for end in ("begun", "done")
     }
     more = {"run": file.run_id, "outcome": file.outcome, **steps}
-    plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes])
+    plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes], has_work=bool(file.next_commands))
     show_plan(session, runbook, plan, plan.findings, more | {"next": file.next_commands})
     if observed is not None:
         _check_role(session, runbook, observed, what)
@@ -532,18 +576,19 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         rehearse(session, find_run(run_id), undo=False, typed=typed)
         return
     journal, file = Journal.reopen(run_id)
-    session.changes.reason = session.flags.reason or str(file.began.get("reason") or "")
-    try:
+    session.changes.reason = session.flags.reason or file.began.reason or ""
+    with closing(journal):
         runbook = typed or runbook_of(file.began)
         _check_receipt(file)
+        lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
         if file.outcome not in RESUMABLE:
-            _lock_type(runbook)(session.client, journal.run_id, runbook.name).release_leftover()
+            lock_type(session.client, journal.run_id, runbook.name).release_leftover()
             _is_over(session, runbook, journal, file, undo=undo)
             return
-        observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
-        session.members_before_run = file.began.get("addresses", {})
+        observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
+        session.members_before_run = file.began.addresses
         progress = file.progress
-        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
+        lock = lock_type(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
         run = Run(session, runbook, journal, lock, progress, _overrides(session, file))
         _check_steps(runbook, run, file)
         if ending := _ending_elsewhere(session, runbook, run, observed):
@@ -563,33 +608,31 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
-        _take_over(runbook, run, lock)
+        _take_over(run)
         if goes_back:
             _undo(session, runbook, run, lock, journal, why=None if undo else _why_undone(file))
         else:
             _execute(session, runbook, run, journal, lock)
-    finally:
-        journal.close()
 
 
 def _overrides(session: Session, file: RunFile) -> list[str]:
-    return [*file.began.get("overrides", []), *session.flags.override]
+    return [*file.began.overrides, *session.flags.override]
 
 
 def _tier(file: RunFile) -> Tier:
-    return next((tier for tier in Tier if tier.value == file.began.get("tier")), Tier.SEVERE)
+    return next((tier for tier in Tier if tier.value == file.began.tier), Tier.SEVERE)
 
 
 def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
     verb = "roll back" if undo else "resume"
-    return printable(f"{verb} {runbook.title} on cluster {file.began.get('cluster')} (run {file.run_id})")
+    return printable(f"{verb} {runbook.title} on cluster {file.began.cluster} (run {file.run_id})")
 
 
 def _ending_elsewhere(session: Session, runbook: Runbook, run: Run, observed: Observation) -> tuple[str, str] | None:
     """Return the outcome of a run whose work another run has taken over, and a sentence that describes the outcome."""
     successor = successor_of(run.run_id, visible_past_runs(session, observed) if observed.statuses else [])
     if successor is not None:
-        return _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run.run_id)
+        return _ending_by(successor, run.run_id)
     why = runbook.why_needless(run, observed)
     return (_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
 
@@ -610,14 +653,17 @@ def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile
     message = str(file.records[-1].get("message"))
     if file.outcome == "done" and not undo:
         session.output.note(f"run {file.run_id} has already finished, with this result:")
-        _finish(session, runbook, journal)
+        _finish(session, runbook, journal, is_new=False)
     elif file.outcome == _FINISHED_ELSEWHERE and not undo:
-        _show_unchanged(session, runbook, str(file.began.get("cluster")), file.run_id, message)
+        _show_unchanged(session, runbook, file.began.cluster, file.run_id, message)
     elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
         raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
     elif undo and file.outcome != "done":
         _show_undone(
-            session, journal, f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
+            session,
+            journal,
+            f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})",
+            changed=False,
         )
     else:
         hint = see("runs show", file.run_id)
@@ -645,21 +691,21 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
     Raises:
         CtlError: The cluster is not the cluster of the run, or is not the cluster that `--confirm` names.
     """
-    if by_name and session.settings.context_name == file.began.get("cluster"):
-        session.check_name(str(file.began["cluster"]))
+    if by_name and session.settings.context_name == file.began.cluster:
+        session.check_name(file.began.cluster)
         return Observation(nodes=())
     if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
-        session.client.identity.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
+        session.client.identity.resume(file.began.cluster_id, file.began.members)
     observed = session.observe()
     session.check_name(observed.cluster)
-    wanted = str(file.began.get("cluster"))
+    wanted = file.began.cluster
     if not _is_of_cluster(session, file, observed, by_name=False):
         raise CtlError(
             "refused",
             f"run {file.run_id} belongs to cluster {wanted!r}, but this is "
             f"{'another cluster of that name' if observed.cluster == wanted else repr(observed.cluster)}",
             unchanged=True,
-            hint=f"choose the run's cluster with -c NAME, or -e {' -e '.join(file.began.get('endpoints', []))}",
+            hint=f"choose the run's cluster with -c NAME, or -e {' -e '.join(file.began.endpoints)}",
             rule_ids=["same-cluster"],
         )
     return observed
@@ -671,10 +717,10 @@ def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
     Raises:
         CtlError: Another version of raftctl wrote the journal, with other steps.
     """
-    begun, known = file.began.get("steps"), [step.name for step in runbook.steps(run)]
+    begun, known = file.began.steps, [step.name for step in runbook.steps(run)]
     if begun != known:
         message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}"
-        hint = f"use the version of raftctl that started it: {file.began.get('version')}"
+        hint = f"use the version of raftctl that started it: {file.began.version}"
         raise CtlError("journal_damaged", message, unchanged=True, hint=hint)
 
 
@@ -688,17 +734,17 @@ def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journ
     what, cause = (
         ("the run was aborted", AS_REQUESTED) if why is None else ("finished the rollback of a run that had failed", why)
     )
-    with _releasing(runbook, run, journal, lock):
+    with _releasing(run, journal, lock):
         signals.ignore_all()
         ended = run.back(runbook, what, CtlError("aborted", cause))
         if ended.code == "undone" and why is not None:
             ended.add_hint("to start again", runbook.command)
         if ended.code != "undone" or why is not None:
             raise ended
-        _remember(runbook, run, "undone")
+        run.remember("undone")
     _show_undone(session, journal, ended.message)
 
 
-def _show_undone(session: Session, journal: Journal, message: str) -> None:
-    data = fields_of_result(journal.run_id) | {"outcome": "undone", "message": message}
+def _show_undone(session: Session, journal: Journal, message: str, *, changed: bool = True) -> None:
+    data = fields_of_result(journal.run_id) | {"outcome": "undone", "message": message, "changed": changed}
     session.output.show("run-undone", data, [message], names=[journal.run_id])

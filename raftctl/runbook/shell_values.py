@@ -22,11 +22,12 @@ from typing import Final
 from raftctl.errors import CtlError
 from raftctl.runbook.shell_syntax import JOINS_WORDS
 
-_TAKES_SCRIPT: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh", "su", "runuser"})
+_TAKES_SCRIPT: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh", "su", "runuser", "flock"})
 """Programs that pass the argument of `-c` to a shell."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c|--command")
 _NESTED: Final = re.compile(
     r"\$['(]|`|<<|(?<!\S)#|(?<![\w.-])(?:sh|bash|dash|zsh|ksh|fish|csh|tcsh|su|runuser|eval|ssh|autossh|pdsh|clush)(?![\w.-])"
+    r"|\bflock\s.*\s(?:-c|--command)\s"
 )
 """Matches constructs inside which a value is read by two shells, or by different quoting rules."""
 _HARMLESS: Final = re.compile(r"(?!-)[\w .:@%+=,/-]*")

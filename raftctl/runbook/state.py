@@ -26,6 +26,14 @@ Facts = dict[str, Any]
 _LOCAL_FACT: Final = "process_"
 
 
+class SourceCheck(msgspec.Struct, frozen=True):
+    """The result of the rule `source-agrees`, and how long its comparison took."""
+
+    verdict: str
+    measured: str
+    seconds: float
+
+
 class State(msgspec.Struct, kw_only=True):
     """The state that every run has.
 
@@ -33,11 +41,15 @@ class State(msgspec.Struct, kw_only=True):
         cluster: The name of the cluster.
         took_over: The unfinished runs whose work this run has taken over. The runner sets this field.
         repairs: Whether the run rebuilds its node because the node is faulty. The runner sets this field.
+        is_attempt: Whether such a repair has begun to change something, so that it counts however it ends.
+        source_check: The latest comparison of a run that copies the leader's data.
     """
 
     cluster: str = ""
     took_over: list[str] = []
     repairs: bool = False
+    is_attempt: bool = False
+    source_check: SourceCheck | None = None
 
 
 S = TypeVar("S", bound=State)

@@ -11,6 +11,10 @@ The design: the lock holds the progress of its run, and stays when it expires. T
 the first step if the command's rules hold. If the rules fail only because of the earlier run's steps, the
 command continues from that run's progress, with a journal of its own. Parameters and commands always come
 from the command line and the context, never from the cluster.
+
+A run that has left the cluster without a quorum needs `--override no-lock`, because raftctl cannot see whether
+it is still alive. No step is recorded while the cluster accepts no writes, and a restore of etcd records none.
+The driver `http` cannot start a process, and the other drivers cannot continue with an engine that it stopped.
 Source: docs/runbooks.md.
 """
 
@@ -18,7 +22,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -58,11 +62,13 @@ def current_run(session: Session, observed: Observation) -> RunSummary | None:
 
 
 def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
-    """Return the lock; None if it is free, or cannot be read."""
+    """Return the lock; None if it is free, or cannot be read. The lock is read once for each poll."""
     if observed.is_etcd and not observed.quorum.reached:
         return None
     try:
-        return read_lock(session.client, stale=not observed.quorum.reached)
+        if session.seen_lock[0] is not observed:
+            session.seen_lock = observed, read_lock(session.client, stale=not observed.quorum.reached)
+        return cast("HeldLock | None", session.seen_lock[1])
     except CtlError:
         return None  # rules report a cluster that cannot answer
 
@@ -97,12 +103,12 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     holder = held.blocking(observed.cluster_id) if held is not None and dead is None and observed.quorum.reached else None
     took_over = [run_id for file in own for run_id in (*state_of(file.progress.facts, State).took_over, file.run_id)]
     earlier, stage = None, held.holder.stage if held is not None else None
-    is_same = stage is not None and (stage.cluster_id, stage.goal) == (observed.cluster_id, runbook.goal)
+    is_same = stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in runbook.goals
     if held is not None and stage is not None and is_same and (dead is not None or not has_journal(held.holder.run)):
         # Commands are never taken from the lock, where they could only be forged.
         so_far = shared(stage.progress) if dead is None else dead.progress
         took_over += [*state_of(so_far.facts, State).took_over, held.holder.run]
-        progress = runbook.inherit(session, observed, so_far)
+        progress = runbook.inherit(session, observed, so_far) if stage.goal == runbook.goal else None
         earlier = None if progress is None else Takeover(held, progress)
     took_over = list(dict.fromkeys(took_over))[-_TAKEN_OVER_MAX:]
     fresh = None
@@ -114,7 +120,8 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     if fresh is not None:
         findings = with_overrides(fresh.findings, session.flags.override)
         is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)
-        if earlier is None or not (is_forced or any(item.verdict.refuses for item in findings)):
+        is_limited = runbook.rebuilds and session.flags.is_fix  # starting anew would be one more attempt
+        if earlier is None or not (is_forced or is_limited or any(item.verdict.refuses for item in findings)):
             return Planned(observed, fresh, findings, None, took_over)
     assert earlier is not None
     lock = no_lock(observed, 0, holder)

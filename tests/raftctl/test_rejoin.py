@@ -21,6 +21,7 @@ from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 ORDER = [
+    "/v1/barrier",
     "/v1/node/stop-raft",
     "/v1/barrier",
     "/v1/trigger/allow-next-revert",
@@ -30,6 +31,7 @@ ORDER = [
 ]
 
 
+@pytest.mark.slow
 def test_a_rebuild_goes_in_order_and_ends_with_equal_digests(cluster, raftctl):
     receipt = raftctl(f"{LINE} -o json").data
     assert ORDER == cluster.levers()
@@ -39,17 +41,18 @@ def test_a_rebuild_goes_in_order_and_ends_with_equal_digests(cluster, raftctl):
     assert (run.outcome, run.broken_at) == ("done", None)
 
 
+@pytest.mark.slow
 def test_the_wipe_names_the_node_the_cluster_and_the_barrier(cluster, raftctl):
     raftctl(LINE)
     body = next(body for _, _, path, body in cluster.mutations if path == "/v1/node/wipe")
-    assert (body["confirm_node"], body["confirm_cluster"], body["recover_until"]["index"]) == (3, "demo", 101)
+    assert (body["confirm_node"], body["confirm_cluster"], body["recover_until"]["index"]) == (3, "demo", 102)
 
 
 @pytest.mark.parametrize(
     ("rule", "prepare"),
     [
         ("identity", lambda c: c.down.update({3: REFUSED})),
-        ("identity", lambda c: c.nodes[3].update(incarnation="f" * 32)),
+        ("blank-target", lambda c: c.nodes[3].update(incarnation="f" * 32)),
         ("one-leader", lambda c: c.nodes[2].update(leader=2, term=9)),
         ("config-settled", lambda c: c.nodes[1]["membership"].update(committed=False)),
         ("config-settled", lambda c: c.nodes[1]["membership"].update(configs=[[1, 2, 3], [1, 2]])),
@@ -77,6 +80,7 @@ def test_a_rule_that_does_not_hold_refuses_with_its_numbers(cluster: RejoinClust
     assert [] == list(read_runs())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ill", "well"),
     [
@@ -100,13 +104,14 @@ def test_what_does_not_pass_by_itself_is_refused_at_once_and_so_is_a_dry_run(clu
     raftctl(line, code=0 if "explain" in line else 5)
 
 
+@pytest.mark.slow
 def test_a_barrier_that_a_proxy_gave_up_is_not_sent_again_and_again(cluster, raftctl):
-    cluster.answers("/v1/barrier", *[httpx.Response(503, html="<html>Bad Gateway</html>")] * 9)
+    cluster.answers_later("/v1/barrier", *[httpx.Response(503, html="<html>Bad Gateway</html>")] * 9)
     ended = raftctl(f"{LINE} -o json", code=8)
     (run,) = read_runs()
     assert [record["code"] for record in run.records if record["event"] == "step_failed"] == ["unclear_answer"]
     assert "status 503" in ended.error["message"]
-    assert 1 == cluster.levers().count("/v1/barrier")
+    assert 1 == cluster.levers()[1:].count("/v1/barrier")
 
 
 def test_a_log_that_was_purged_to_its_end_is_reported_as_empty(cluster, raftctl):
@@ -124,19 +129,12 @@ def test_silence_is_judged_by_the_election_timeout_that_the_leader_reports(clust
     assert "within 8" in rules["others-healthy"]["threshold"]
 
 
-def test_a_node_with_a_new_directory_is_sent_to_the_other_way_back(cluster, raftctl):
-    cluster.nodes[3].update(incarnation="f" * 32, birth="blank")
-    hint = raftctl(f"{LINE} -o json", code=5).error["hint"]
-    assert "raftctl rejoin-node 3 --blank" in hint
-    assert "allow-next-revert" not in hint
-
-
 def test_a_node_whose_directory_was_taken_away_under_it_is_refused_for_that(cluster, raftctl):
     cluster.nodes[3].update(state="shutdown", fatal="whatever it says", fatal_code="directory_gone")
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["identity"] == error["rule_ids"]
     assert "moved, removed" in error["measured"]["identity"]["measured"]
-    assert "raftctl rejoin-node 3 --blank" in error["hint"]
+    assert "raftctl rejoin-node 3" in error["hint"]
     assert [] == cluster.mutations
 
 
@@ -148,11 +146,12 @@ def test_a_node_that_does_not_answer_is_to_be_started_as_it_is_or_restarted(clus
 
 def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
     plan = raftctl("rejoin-node 3 --dry-run -o json").data
-    assert len(plan["rules"]) == 10
+    assert len(plan["rules"]) == 11
     assert {"GET"} == {method for method, _, _, _ in cluster.requests}
     assert [] == list(read_runs())
 
 
+@pytest.mark.slow
 def test_one_rule_is_overridden_by_its_name_and_only_by_that(cluster, raftctl):
     cluster.target(2)["last_ack_ms_ago"] = 5000.0
     raftctl(f"{LINE} --override space", code=5)
@@ -165,11 +164,12 @@ def test_a_rule_that_keeps_data_safe_cannot_be_overridden(cluster, raftctl, rule
     assert [] == cluster.mutations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "code"), [("/v1/barrier", "quorum_impossible"), ("/v1/trigger/allow-next-revert", "node_not_found")]
 )
 def test_a_failure_before_the_wipe_is_undone(cluster, raftctl, path, code):
-    cluster.answers(path, problem(409, code, "only one of three"))
+    cluster.answers_later(path, problem(409, code, "only one of three"))
     error = raftctl(f"{LINE} -o json", code=8).error
     assert "only one of three" in error["message"]
     assert "/v1/node/wipe" not in cluster.paths
@@ -179,6 +179,7 @@ def test_a_failure_before_the_wipe_is_undone(cluster, raftctl, path, code):
     assert run.outcome == "undone"
 
 
+@pytest.mark.slow
 def test_a_failure_after_the_wipe_gives_the_node_its_data_back(cluster, raftctl):
     cluster.answers("/v1/node/start-raft", problem(500, "start_failed", "no such directory"))
     error = raftctl(f"{LINE} -o json", code=8).error
@@ -189,6 +190,7 @@ def test_a_failure_after_the_wipe_gives_the_node_its_data_back(cluster, raftctl)
     assert cluster.nodes[3]["last_log"]["index"] >= 100
 
 
+@pytest.mark.slow
 def test_a_catch_up_that_timed_out_and_was_undone_is_not_reported_as_running(cluster, raftctl):
     def restored(request: httpx.Request) -> httpx.Response:
         cluster.restores_for.clear()
@@ -201,6 +203,7 @@ def test_a_catch_up_that_timed_out_and_was_undone_is_not_reported_as_running(clu
     assert error["hint"] is None
 
 
+@pytest.mark.slow
 def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raftctl):
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
@@ -219,6 +222,7 @@ def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raft
     assert run.outcome == "undone"
 
 
+@pytest.mark.slow
 def test_an_undo_that_was_asked_for_is_no_failure(cluster, raftctl):
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
@@ -229,13 +233,14 @@ def test_an_undo_that_was_asked_for_is_no_failure(cluster, raftctl):
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluster, raftctl):
     def grows(_request: httpx.Request) -> httpx.Response:
         for _ in range(200):
             cluster._grow()
         return problem(500, "internal", "a bug of the leader")
 
-    cluster.answers("/v1/barrier", lambda request: cluster._act(1, "/v1/barrier", json.loads(request.content)), grows)
+    cluster.answers_later("/v1/barrier", lambda request: cluster._act(1, "/v1/barrier", json.loads(request.content)), grows)
     error = raftctl(f"{LINE} -o json", code=9).error
     assert "no_way_back" in [record["event"] for record in next(read_runs()).records]
     (run,) = read_runs()
@@ -247,6 +252,7 @@ def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluste
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("carried_out", [True, False])
 @pytest.mark.parametrize("times", [1, 3])
 def test_a_wipe_whose_reply_was_lost_is_not_taken_for_undone(cluster, raftctl, carried_out, times):
@@ -261,6 +267,7 @@ def test_a_wipe_whose_reply_was_lost_is_not_taken_for_undone(cluster, raftctl, c
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_permission_that_went_with_its_leader_is_planned_again_before_the_wipe(cluster, raftctl):
     def moves(request: httpx.Request) -> httpx.Response:
         reply = cluster._act(1, "/v1/trigger/allow-next-revert", json.loads(request.content))
@@ -270,11 +277,12 @@ def test_a_permission_that_went_with_its_leader_is_planned_again_before_the_wipe
     cluster.answers("/v1/trigger/allow-next-revert", moves)
     raftctl(LINE)
     again = ["/v1/node/stop-raft", *["/v1/barrier", "/v1/trigger/allow-next-revert"] * 2, "/v1/node/wipe"]
-    assert again == cluster.levers()[:6]
-    assert cluster.barriers[1]["log_id"]["node_id"] == 2
+    assert again == cluster.levers()[1:7]
+    assert cluster.barriers[2]["log_id"]["node_id"] == 2
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_permission_that_went_with_its_leader_is_given_again_while_the_node_is_fenced(cluster, raftctl):
     def moves(_request: httpx.Request) -> httpx.Response:
         cluster.elect(2, 3)
@@ -286,6 +294,7 @@ def test_a_permission_that_went_with_its_leader_is_given_again_while_the_node_is
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_node_that_ran_between_its_stop_and_its_wipe_is_not_wiped(cluster, raftctl):
     def restarted(request: httpx.Request) -> httpx.Response:
         cluster._act(3, "/v1/node/start-raft", {})
@@ -298,6 +307,7 @@ def test_a_node_that_ran_between_its_stop_and_its_wipe_is_not_wiped(cluster, raf
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_not_said_to_have_rejoined(cluster, raftctl):
     def lost(_request: httpx.Request) -> httpx.Response:
         cluster._act(3, "/v1/node/start-raft", {})
@@ -309,25 +319,37 @@ def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_not_said_to_ha
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 3])
 def test_a_digest_that_takes_its_time_is_waited_for_at_the_same_mark(cluster, raftctl, clock, node):
     late = problem(504, "timed_out", "the digest is still being computed")
-    cluster.answers("/v1/digest", *[late] * 7, method="GET", node=node)
+    cluster.answers_later("/v1/digest", *[late] * 7, method="GET", node=node)
     assert DIGEST == raftctl(f"{LINE} -o json").data["proof"]["digest"]
     marks = [body for _, _, path, body in cluster.mutations if path == "/v1/barrier" and body.get("digest")]
-    assert 1 == len(marks)
+    assert 2 == len(marks), "one for the source, and one for the proof"
 
 
+@pytest.mark.slow
 def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     other = {"index": 101, "digest": "cd" * 32, "algorithm": "sha256"}
-    cluster.answers("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
+    cluster.answers_later("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
     assert "3" in raftctl(LINE, code=14).err
 
 
+@pytest.mark.parametrize("leaders", ["", "Orders/0123456789ab", "Orders/0123456789ab/snapshot"])
+def test_other_bytes_in_a_snapshot_neither_fail_nor_prove_a_rejoin(cluster, raftctl, leaders):
+    for node, digest, program in ((1, "ab", leaders), (3, "cd", "Orders/0123456789ab/snapshot")):
+        reply = {"index": 101, "digest": digest * 32, "program": program}
+        cluster.answers_later("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
+    out = raftctl(LINE).out
+    assert ("SuppliesDigest" in out, "data equals" in out) == (True, False)
+
+
+@pytest.mark.slow
 def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
     for node, digest in ((1, "ab"), (3, "cd")):
         reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
-        cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
+        cluster.answers_later("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
     assert mentions(raftctl(LINE, code=9).err, "node 1", "different program")
 
 
@@ -338,6 +360,7 @@ LOCK = (f'{{"run":"r","command":"drain","operator":"o","host":"h","pid":1,"token
 BLANK = "rejoin-node 3 --blank --yes --confirm demo"
 
 
+@pytest.mark.slow
 def test_a_blank_node_is_admitted_with_its_new_incarnation_and_nothing_is_wiped(cluster: RejoinCluster, raftctl):
     cluster.lose(3)
     receipt = raftctl(f"{BLANK} -o json").data
@@ -345,9 +368,10 @@ def test_a_blank_node_is_admitted_with_its_new_incarnation_and_nothing_is_wiped(
     assert (["3" * 32], "b" * 32) == (receipt["old_incarnations"], receipt["incarnation"])
     assert receipt["old_lives"] == receipt["old_incarnations"], "the name of 0.1.0"
     assert ["b" * 32] == cluster.incarnations[3]
-    assert ["/v1/trigger/allow-next-revert", "/v1/barrier"] == cluster.levers()
+    assert ["/v1/barrier", "/v1/trigger/allow-next-revert", "/v1/barrier"] == cluster.levers()
 
 
+@pytest.mark.slow
 def test_the_run_ends_when_the_node_has_no_alarm_any_more(cluster: RejoinCluster, raftctl):
     cluster.lose(3)
     cluster.alarm_lasts = 30
@@ -380,13 +404,15 @@ def test_a_rule_of_way_b_that_does_not_hold_refuses_with_its_numbers(cluster: Re
     assert [] == cluster.mutations
 
 
+@pytest.mark.slow
 def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl, among_fakes):
     with RejoinCluster((1, 2)).serving() as cluster:
         raftctl("rejoin-node 2 --yes --confirm demo")
     away = cluster.paths[cluster.paths.index("/v1/node/stop-raft") : cluster.paths.index("/v1/node/start-raft")]
-    assert away == ORDER[:4]
+    assert away == ORDER[1:5]
 
 
+@pytest.mark.slow
 def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl, clock, among_fakes):
     with RejoinCluster((1, 2)).serving() as cluster:
         cluster.answers("/v1/node/start-raft", problem(500, "start_failed"))
@@ -409,16 +435,18 @@ def test_stop_that_is_forbidden_leaves_nothing_to_attend_to(cluster, raftctl):
     assert WELL == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl, clock):
     def behind(_request: httpx.Request) -> httpx.Response:
         cluster.nodes[3]["applied"] = log_id(100)
         cluster.target(3)["state"] = "unreachable"
         return problem(504, "timed_out")
 
-    cluster.answers("/v1/digest", *[behind] * 6, method="GET", node=3)
-    assert "not receive" in raftctl(LINE, code=9).err
+    cluster.answers_later("/v1/digest", *[behind] * 6, method="GET", node=3)
+    assert "not reach" in raftctl(LINE, code=9).err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "code"), [("demoted", 0), ("lost again", 8)])
 def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl, clock, change, code):
     def meanwhile(_request: httpx.Request) -> None:
@@ -434,6 +462,7 @@ def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl
     raftctl(BLANK, code=code)
 
 
+@pytest.mark.slow
 def test_other_incarnation_that_runs_in_place_of_the_stopped_one_is_not_stopped(cluster, raftctl):
     def replaced(_request: httpx.Request) -> None:
         if any(b'"protect"' in body and b'"done":["preflight","stop"]' in body for body, _ in cluster.keys.values()):
@@ -441,9 +470,10 @@ def test_other_incarnation_that_runs_in_place_of_the_stopped_one_is_not_stopped(
 
     cluster.hooks.append(replaced)
     raftctl(LINE, code=8)
-    assert cluster.levers() == ["/v1/node/stop-raft"]
+    assert cluster.levers() == ["/v1/barrier", "/v1/node/stop-raft"]
 
 
+@pytest.mark.slow
 def test_hand_over_waits_until_a_new_leader_has_heard_from_a_voter(cluster, raftctl, clock):
     def probing(_request: httpx.Request) -> httpx.Response:
         targets = {node: target | {"state": "probe"} for node, target in cluster.nodes[3]["replication"].items()}
@@ -469,6 +499,7 @@ def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinC
     assert "as it was when the node stopped" in error["hint"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "copy",
     [
@@ -477,13 +508,12 @@ def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinC
         lambda c: c.nodes[3].update(incarnation="e" * 32),
     ],
 )
-def test_an_older_copy_is_set_aside_before_the_node_is_admitted(cluster: RejoinCluster, raftctl, copy):
+@pytest.mark.parametrize("line", [LINE, BLANK])
+def test_an_older_copy_is_set_aside_before_the_node_is_admitted(cluster: RejoinCluster, raftctl, copy, line):
     copy(cluster)
     cluster.target(3).update(state="reverted" if cluster.target(3)["state"] == "reverted" else "unreachable")
     cluster.nodes[3].update(leader=None, term=1)
-    assert raftctl(f"{LINE} -o json", code=5).error["hint"].startswith("raftctl rejoin-node 3 --blank")
-    assert [] == cluster.mutations
-    raftctl(BLANK)
+    raftctl(line)
     assert (["b" * 32], 1) == (cluster.incarnations[3], len(cluster.retired[3]))
 
 
@@ -501,23 +531,25 @@ def test_an_older_copy_is_not_advised_to_start_empty_without_a_quorum_to_admit_i
     assert (
         "stop node 3 and restore the data directory that it used last; the node can rejoin empty only while a quorum" in hint
     )
-    assert "--blank" not in hint
+    assert "rejoin-node" not in hint
 
 
-def test_a_wiped_node_that_is_fenced_kept_its_vote_and_is_no_older_copy(cluster: RejoinCluster, raftctl):
+def test_a_wiped_node_that_is_fenced_kept_its_vote_and_is_no_older_copy(cluster: RejoinCluster, raftctl, killer):
+    killer.kills(LINE, "after node/start-raft")
+    killer.again()
     cluster.target(3).update(state="reverted")
-    cluster.nodes[3].update(recovering={"until": log_id(90), "reason": "wiped"})
-    assert ["no-lock"] == raftctl(f"{LINE} -o json", code=5).error["rule_ids"]
+    raftctl(LINE)
+    assert (["3" * 32], 1) == (cluster.incarnations[3], cluster.wipes)
 
 
+@pytest.mark.slow
 def test_a_fenced_node_that_recovers_in_vain_is_rebuilt_as_advised(cluster: RejoinCluster, raftctl):
     """The node has learned from the leader that its log lacks entries, and the leader sends it none."""
     cluster.target(3).update(state="reverted")
     cluster.nodes[3].update(recovering={"until": log_id(90), "reason": "its log lacks entries that it had acknowledged"})
     findings = raftctl("doctor -o json", code=10).data["findings"]
-    assert {one["fix"] for one in findings if one["node"] == 3} == {"raftctl rejoin-node 3 --blank"}
-    assert raftctl(f"{LINE} -o json", code=5).error["hint"] == "raftctl rejoin-node 3 --blank"
-    raftctl(BLANK)
+    assert {one["fix"] for one in findings if one["node"] == 3} == {"raftctl rejoin-node 3"}
+    raftctl(LINE)
     assert (["b" * 32], 1) == (cluster.incarnations[3], len(cluster.retired[3]))
 
 
@@ -532,7 +564,7 @@ def test_a_node_that_may_only_be_stopped_is_not_advised_to_discard_its_directory
     cluster.down |= dict.fromkeys((3, *others), REFUSED)
     hint = raftctl(f"{BLANK} -o json", code=5).error["hint"]
     assert hint.startswith("start or restart its process with its old data directory")
-    assert ("--blank" in hint) is not bool(others)
+    assert ("rejoin-node" in hint) is not bool(others)
 
 
 def test_without_a_quorum_of_the_others_a_lost_directory_is_put_back(cluster: RejoinCluster, raftctl):
@@ -543,12 +575,14 @@ def test_without_a_quorum_of_the_others_a_lost_directory_is_put_back(cluster: Re
     assert "restore the data directory of node 2 as it was when the node stopped" in hint
 
 
+@pytest.mark.slow
 def test_a_node_that_has_its_data_is_not_readmitted_as_blank(cluster: RejoinCluster, raftctl):
     error = raftctl(f"{BLANK} -o json", code=5).error
     assert ["blank-target"] == error["rule_ids"]
     assert "raftctl rejoin-node 3" in error["hint"]
 
 
+@pytest.mark.slow
 def test_a_permission_of_way_b_that_went_with_its_leader_is_planned_again(cluster: RejoinCluster, raftctl):
     cluster.lose(3)
 
@@ -577,6 +611,7 @@ def test_ctrl_c_before_it_is_let_in_takes_the_permission_back(cluster: RejoinClu
     assert WELL | {"fenced": True} == cluster.state_of(3)
 
 
+@pytest.mark.slow
 def test_a_third_incarnation_is_not_admitted(cluster: RejoinCluster, raftctl, clock):
     cluster.lose(3)
     cluster._admit = lambda: None
@@ -591,6 +626,7 @@ def test_a_third_incarnation_is_not_admitted(cluster: RejoinCluster, raftctl, cl
     assert not cluster.target(3)["revert_armed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "loses"), [(LINE, False), (BLANK, True)])
 def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(cluster: RejoinCluster, raftctl, clock, line, loses):
     if loses:
@@ -628,6 +664,7 @@ def test_a_node_that_does_not_catch_up_gives_the_reason_itself(cluster, prepare,
     client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verb", "code"), [("resume", 8), ("abort", 0)])
 def test_after_an_undo_that_failed_the_hint_says_what_going_on_would_do(cluster, raftctl, verb, code):
     broken = problem(500, "start_failed", "no such directory")
@@ -671,6 +708,7 @@ def test_a_node_without_its_peers_is_reported_plainly(cluster, raftctl):
     assert "known by no running member" in measured["config-settled"]["measured"]
 
 
+@pytest.mark.slow
 def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, raftctl, monkeypatch):
     time_goes_by = cluster._time_goes_by
 
@@ -690,7 +728,8 @@ def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, 
         ({}, {"free_bytes": 0}, "364.0 MiB"),
         ({"snapshot_is_point": False}, {"free_bytes": 0}, "464.0 MiB"),
         ({}, {"free_bytes": 0, "version": "0.2.0"}, "464.0 MiB"),
-        ({"alarms": [{"code": "state_unchecked", "detail": "not converted"}]}, {"free_bytes": 0}, "464.0 MiB"),
+        ({"alarms": [{"code": "state_unchecked", "detail": "not converted"}]}, {"free_bytes": 0}, "364.0 MiB"),
+        ({"version": "0.4.0", "alarms": [{"code": "state_unchecked", "detail": "old"}]}, {"free_bytes": 0}, "464.0 MiB"),
         ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0}, "264.0 MiB"),
         ({"version": "0.3.0", "kv": {"keys": 1, "bytes": 100 * 2**20}}, {"free_bytes": 0, "version": "0.3.0"}, "164.0 MiB"),
         ({"free_bytes": 2**20}, {}, "32.0 MiB"),

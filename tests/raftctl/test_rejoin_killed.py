@@ -9,6 +9,8 @@ import pytest
 from tests.raftctl.killing import Killer, the_run
 from tests.raftctl.rejoin_cluster import LINE, POINTS, WELL, RejoinCluster, assert_as_before, assert_ended, assert_rebuilt
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 JOURNAL = Path(__file__).parent / "journals" / "rejoin-wiped-0.1.0.jsonl"
 
@@ -21,7 +23,6 @@ def test_the_points_cover_a_whole_run(cluster, killer):
     assert 40 < killer.count < BLANK_POINTS
 
 
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_that_died_is_finished_or_undone(cluster: RejoinCluster, killer: Killer, point: int, verb: str):
@@ -34,15 +35,15 @@ def test_the_journal_of_an_earlier_version_is_continued(cluster: RejoinCluster, 
     """Version 0.1.0 wrote it. It died after it had sent the wipe, and before it had read the
     reply.
     """
+    cluster.end -= 1  # that version wrote no entry before its barrier
     assert killer.kills(LINE, "after node/wipe")
     the_run().path.write_bytes(JOURNAL.read_bytes())
     killer.go_on(verb)
     assert {"resume": "done", "abort": "undone"}[verb] == the_run().outcome
 
 
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize("second", range(0, 42, 2))
-@pytest.mark.parametrize(("first", "verb"), [(28, "resume"), (37, "abort"), (43, "resume"), (44, "abort")])
+@pytest.mark.parametrize(("first", "verb"), [(30, "resume"), (39, "abort"), (45, "resume"), (46, "abort")])
 def test_an_undo_that_died_is_finished(cluster: RejoinCluster, killer: Killer, first: int, second: int, verb: str):
     assert killer.kills(LINE, first)
     if killer.kills(f"runs abort {the_run().run_id}", second):
@@ -59,8 +60,7 @@ def test_an_undo_that_died_is_finished(cluster: RejoinCluster, killer: Killer, f
     assert_as_before(cluster)
 
 
-@pytest.mark.sampled(13)
-@pytest.mark.parametrize("point", range(18, 39))
+@pytest.mark.parametrize("point", range(20, 41))
 def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
     cluster: RejoinCluster, killer: Killer, point: int
 ):
@@ -77,10 +77,9 @@ def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
 # -- the directory is lost -------------------------------------------------------------------------
 
 BLANK = "rejoin-node 3 --blank --yes --confirm demo"
-BLANK_POINTS = 68
+BLANK_POINTS = 84
 
 
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", range(BLANK_POINTS))
 def test_a_run_of_way_b_that_died_is_finished_or_undone(cluster: RejoinCluster, killer: Killer, point: int, verb: str):

@@ -23,6 +23,8 @@ from tests.raftctl.rejoin_cluster import (
     assert_rebuilt,
 )
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 RESTORE = 'restore = "restore {retired}"'
 NODE = """
@@ -65,10 +67,9 @@ def test_the_points_cover_a_whole_run_by_commands(cluster, raftctl, killer, comm
     assert 50 < killer.count < POINTS
 
 
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize(
     ("point", "verb", "restore"),
-    [*product(range(POINTS), ["resume", "abort"], [RESTORE]), *product(range(25, 65, 2), ["abort"], [""])],
+    [*product(range(POINTS), ["resume", "abort"], [RESTORE]), *product(range(27, 83, 2), ["abort"], [""])],
 )
 def test_a_run_by_commands_that_died_is_finished_or_undone(cluster, raftctl, killer, commands, point, verb, restore):
     configure(raftctl, restore)
@@ -86,6 +87,21 @@ def test_a_wipe_command_that_fails_is_undone_without_it(cluster: RejoinCluster, 
     error = raftctl("rejoin-node 3 --yes --confirm demo -o json", code=8).error
     assert "permission denied" in error["message"]
     assert_as_before(cluster)
+
+
+def test_a_rollback_does_not_need_the_engine_of_a_node_that_could_not_start(cluster, raftctl, commands, monkeypatch):
+    configure(raftctl)
+    cluster._stop_raft(3, {})
+    cluster.nodes[3]["alarms"] = [{"code": "cannot_start", "node": 3}]
+
+    def fails(_node: int, _values: Mapping[str, object]) -> str:
+        raise CommandError("permission denied")
+
+    monkeypatch.setattr(cluster, "_wipe_process", fails)
+    monkeypatch.setattr(cluster, "_start_raft", lambda _node, _body: None)
+    monkeypatch.setattr("raftctl.runbook.drivers.command.SEEN_S", 0)
+    raftctl("rejoin-node 3 --yes --confirm demo", code=8)
+    assert 3 not in cluster.down
 
 
 def test_a_wipe_command_that_prints_nothing_is_gone_on_with(cluster: RejoinCluster, raftctl, killer, commands, monkeypatch):
@@ -137,7 +153,6 @@ def test_a_person_rebuilds_a_node(cluster: RejoinCluster, raftctl, killer, perso
     assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", range(0, POINTS, 3))
 def test_a_run_by_a_person_that_died_is_finished_or_undone(cluster, killer, person, point: int, verb: str):

@@ -21,7 +21,7 @@ from tests.raftctl.polls import (
     poll,
 )
 
-READMIT = ["rejoin-node 3 --blank"]
+READMIT = ["rejoin-node 3"]
 DIRECTORY_GONE = {"fatal": "moved", "fatal_code": "directory_gone"}
 EARLIER_INCARNATION = {"incarnation": "e" * 32}
 NO_MEMBER = {"configs": [[1, 2]], "incarnations": {}}
@@ -209,7 +209,7 @@ def test_a_silent_node_must_be_a_voter_that_the_run_starts(observed, starts, ver
         "of another cluster": (poll(own={3: BLANK | {"cluster": "billing"}}), "fail", []),
         "no member": (poll(membership=NO_MEMBER, own={3: BLANK}), "fail", []),
         "no incarnation is known": (poll(membership={"incarnations": {}}), "fail", ["rejoin-node 3"]),
-        "a blank learner": (poll(2, learners=1, own={3: BLANK}), "fail", ["allow-next-revert --to 3"]),
+        "a blank learner": (poll(2, learners=1, own={3: BLANK}), "fail", ["trigger allow-next-revert --to 3"]),
         "a learner with its data": (poll(2, learners=1), "fail", []),
         "an earlier incarnation": (poll(own={3: EARLIER_INCARNATION}, replication={3: UNREACHABLE}), "ok", []),
         "an older copy without a quorum": (poll(own={3: OLDER_COPY}, silent=[2]), "fail", ["recover plan REPORT"]),

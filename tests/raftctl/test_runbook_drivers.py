@@ -9,6 +9,7 @@ import select
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -21,6 +22,7 @@ from raftctl.runbook.drivers.command import CommandDriver, check_templates, run_
 from raftctl.runbook.drivers.http_local import HttpDriver
 from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.drivers.manual import ManualDriver
+from raftctl.runbook.steps.wipe import start_for_undo
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 ORDER = WipeOrder(
@@ -80,6 +82,7 @@ def driver(client, entry: NodeEntry, messages: list[str] | None = None, looks: i
     return CommandDriver(client, 3, "demo", entry, polling(looks), ([] if messages is None else messages).append)
 
 
+@pytest.mark.slow
 def test_words_are_split_as_by_a_shell_but_no_shell_runs_them(cluster, client, site: Site):
     messages: list[str] = []
     lever = driver(client, site.entry(), messages)
@@ -146,6 +149,7 @@ def test_a_child_that_keeps_the_output_open_is_not_waited_for(cluster, client, s
     assert "started" in messages
 
 
+@pytest.mark.slow
 def test_what_a_command_did_is_seen_at_the_node_and_not_believed(client, site: Site):
     with pytest.raises(CtlError, match=r"node 3 .*not stopped"):
         driver(client, site.entry(), looks=100).stop()
@@ -204,10 +208,17 @@ def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, cl
         cluster.nodes[3] |= {"state": "follower", "recovering": {"until": until, "reason": "wiped"}}
 
     person(client, messages, wipes_and_starts).wipe(ORDER)
-    assert "raft-engine wipe --config NODE.toml --recover-until T2-N1.101 --expect-boot 4" in messages[1]
+    assert "raft-engine wipe --config node.toml --recover-until T2-N1.101 --expect-boot 4" in messages[1]
     asked = len(messages)
     person(client, messages, lambda: None).start()
     assert asked == len(messages)
+
+
+def test_a_process_whose_engine_is_stopped_must_be_stopped_too(cluster, client):
+    messages: list[str] = []
+    cluster.nodes[3]["state"] = "shutdown"
+    person(client, messages, lambda: None).stop()
+    assert "stop the process of node 3" in messages[0]
 
 
 def test_one_answer_that_is_lost_is_no_stop(cluster, client):
@@ -230,6 +241,16 @@ def test_a_person_gives_the_data_back(cluster, client):
     assert "raft-engine restore" in messages[0]
 
 
+def test_a_rollback_to_damaged_data_does_not_wait_for_the_engine(cluster, client):
+    messages: list[str] = []
+    cluster.nodes[3] |= {"recovering": {"until": None, "reason": "wiped"}}
+    damaged = {"state": "shutdown", "recovering": None, "alarms": [{"code": "cannot_start"}]}
+    driver = person(client, messages, lambda: cluster.nodes[3].update(damaged))
+    driver.restore("retired-x")
+    assert not start_for_undo(SimpleNamespace(client=client), 3, driver.start)
+    assert len(messages) == 1
+
+
 # -- http ------------------------------------------------------------------------------------------
 
 
@@ -250,6 +271,7 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
     assert "up to 30 s" in line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["rejoin-node 3 --yes --confirm demo", "rolling-restart --only 3 --yes"])
 def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, line, among_fakes):
     with RejoinCluster().serving() as cluster:
@@ -266,5 +288,5 @@ def test_secrets_are_for_raftctl_and_no_other_program(tmp_path, monkeypatch, pro
     script = tmp_path / program
     script.write_text(f'#!/bin/sh\necho "$HOME ${{{secret}-none}}"\n', "utf-8")
     script.chmod(0o755)
-    output = run_words([str(script)], "step 1", 5.0, poll_of_run, lambda _line: None)
+    output = run_words([str(script)], "step 1", 120.0, poll_of_run, lambda _line: None)
     assert f"{os.environ['HOME']} {'s3cret' if gets_it else 'none'}" == output

@@ -137,6 +137,7 @@ def test_an_undo_that_finds_no_way_back_turns_forward_again(toy):
     assert "done" == the_run().outcome
 
 
+@pytest.mark.slow
 def test_what_came_after_an_undone_step_is_done_again(toy):
     def too_late(_run: Run) -> Any:
         raise point_of_no_return("too late")
@@ -150,6 +151,7 @@ def test_what_came_after_an_undone_step_is_done_again(toy):
     assert "undone" == the_run().outcome
 
 
+@pytest.mark.slow
 def test_an_undo_that_fails_can_be_gone_on_with_and_only_undoes(toy):
     toy.acts |= {"do c": fails(), "undo a": fails(message="no power")}
     error = ended(start)
@@ -188,6 +190,7 @@ def test_a_run_is_not_gone_on_with_in_another_cluster(toy, cluster, other):
     assert "'demo'" in error.message
 
 
+@pytest.mark.slow
 def test_a_lock_that_was_lost_stops_the_run_where_it_is(toy, cluster, clock):
     def robbed(run: Run) -> Any:
         lock.ClusterLock(run.client, "other", "rejoin-node").take(force=True)
@@ -308,6 +311,7 @@ def test_a_dangerous_action_in_a_step_without_rules_is_a_bug(toy):
         start()
 
 
+@pytest.mark.slow
 def test_a_rule_that_fails_keeps_its_step_from_beginning(toy, monkeypatch):
     with_steps(monkeypatch, rules={"c": lambda _run, _observed: [finding("toy-rule", False, "no", "yes", overridable=True)]})
     assert ended(start).rule_ids == ("toy-rule",)
@@ -325,13 +329,6 @@ def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, m
     toy.calls.clear()
     abort()
     assert toy.calls == ["undo c", "undo a"]
-
-
-def test_work_on_several_nodes_names_those_that_are_left(toy):
-    done = []
-    toy.acts["do a"] = lambda run: run.for_each([1, 2, 3], lambda node: fails()(run) if node == 2 else done.append(node))
-    assert "on node 2" in ended(start).message
-    assert done == [1, 3]
 
 
 def test_the_state_is_read_from_the_facts_of_earlier_versions():

@@ -95,6 +95,7 @@ def test_lines_that_changed_places_are_noticed():
     assert 2 == read_run(path).broken_at
 
 
+@pytest.mark.slow
 def test_a_torn_last_line_is_cut_off_wherever_it_is_torn():
     whole = written("a", "b").read_bytes()
     last = whole[:-1].rindex(b"\n") + 1
@@ -233,3 +234,14 @@ def test_a_file_that_is_no_journal_is_refused(tmp_path: Path):
     other.write_text(json.dumps({"a": 1}) + "\n")
     with pytest.raises(CtlError, match="line 1 of"):
         import_journal(other)
+
+
+@pytest.mark.parametrize(("version", "broken_at"), [(1, 1), ("x", 1), (2, None)])
+def test_a_first_record_with_other_types_is_listed_but_not_continued(version, broken_at):
+    journal = Journal.begin("test")
+    journal.write("run_begun", journal=version, overrides=7)
+    journal.close()
+    assert [run.broken_at for run in read_runs()] == [broken_at]
+    with pytest.raises(CtlError) as caught:
+        Journal.reopen(journal.run_id)
+    assert caught.value.code == "journal_damaged"

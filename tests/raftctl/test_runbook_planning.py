@@ -170,6 +170,7 @@ def test_a_refusal_names_the_other_run_if_there_is_one(toy, number):
     assert [value for name, value in ended(start).fields.items() if name == "other_run"] == others
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_error", [False, True], ids=["refusal", "error"])
 @pytest.mark.parametrize(("number", "has_stopped", "is_advised"), [(6, True, True), (6, False, False), (5, True, False)])
 def test_a_failed_plan_advises_to_finish_a_stopped_run_of_another_command(
@@ -243,7 +244,11 @@ def test_the_journal_has_the_endpoints_that_answered_and_the_addresses_of_all_me
     cluster.down[3] = REFUSED
     dead_run(toy, "try a")
     began = the_run().began
-    assert (began["members"], began["addresses"]) == ([url(1), url(2)], {str(node): url(node) for node in (1, 2, 3)})
+    assert " ".join(the_run().records[0]) == (
+        "seq at event prev journal command params cluster context endpoints members addresses node tier reason "
+        "overrides operator version rules cluster_id run facts steps sha256"
+    ), "the order of 0.4.0"
+    assert (began.members, began.addresses) == ([url(1), url(2)], {str(node): url(node) for node in (1, 2, 3)})
 
 
 def test_a_finished_run_reports_a_change_and_records_exit_code_0(toy, capsys):

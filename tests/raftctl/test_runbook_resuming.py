@@ -64,6 +64,7 @@ def test_the_plan_says_in_which_direction_the_run_goes(toy, capsys, go_on, verb)
     assert f"{verb} toy" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_only_the_repeated_command_is_confirmed_again(toy):
     toy.tier = Tier.MODERATE
     dead_run(toy, yes=True)
@@ -84,6 +85,7 @@ def test_tools_are_tried_before_a_resume_but_not_before_an_abort(toy):
     abort()
 
 
+@pytest.mark.slow
 def test_a_resume_takes_the_lock_of_another_run_only_on_request(toy):
     dead_run(toy)
     ClusterLock(session().client, "other", "toy").take(force=True)
@@ -91,6 +93,7 @@ def test_a_resume_takes_the_lock_of_another_run_only_on_request(toy):
     resume(override=["no-lock"])
 
 
+@pytest.mark.slow
 def test_a_refused_resume_offers_both_ways_to_end_the_run(toy):
     run = dead_run(toy)
     toy.acts["rules b"] = broken_rule
@@ -229,6 +232,7 @@ def test_a_rehearsal_names_the_run_that_has_done_the_work(toy, cluster, rehearse
     assert "successor" in rehearsed()["steps"][0]
 
 
+@pytest.mark.slow
 def test_a_rehearsal_is_refused_like_the_resume(toy, rehearsed):
     dead_run(toy)
     toy.acts["rules b"] = broken_rule

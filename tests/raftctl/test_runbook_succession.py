@@ -93,6 +93,7 @@ def test_a_dead_run_with_another_goal_is_left_alone(toy):
     assert find_run(run).outcome == "unfinished"
 
 
+@pytest.mark.slow
 def test_a_run_that_replaces_a_dead_run_knows_the_members_before_that_run(toy, cluster):
     dead_run(toy)
     cluster.add_learner(4)
@@ -277,6 +278,7 @@ def test_a_takeover_of_work_on_a_healthy_node_is_recorded_as_no_repair(toy, clus
 # -- the lock --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("code", "is_unlocked"), [("no_leader", False), ("writes_refused", True)])
 def test_a_run_waits_out_an_election_and_says_so_if_it_has_no_lock(toy, refuse_writes, capsys, code, is_unlocked):
     refuse_writes(code, 1)
@@ -318,14 +320,26 @@ def test_the_rebuild_of_a_faulty_node_is_recorded_as_a_repair(toy, cluster, stat
     assert [one.repaired for one in past_runs(cluster)] == repaired
 
 
+def test_the_record_is_updated_by_a_client_that_overwrites_only_with_a_revision(toy, cluster, monkeypatch):
+    put = HttpClusterClient.kv_put
+
+    def as_on_etcd(*arguments, **options):
+        return put(*arguments, **options | {"create": options["revision"] is None})
+
+    monkeypatch.setattr(HttpClusterClient, "kv_put", as_on_etcd)
+    toy.rebuilds, toy.node = True, 3
+    start(is_fix=True)
+    assert [one.outcome for one in past_runs(cluster)] == ["done"]
+
+
 def test_other_work_on_a_faulty_node_is_no_repair(toy, cluster):
     toy.node = 3
     start(is_fix=True)
     assert past_runs(cluster) == []
 
 
-def test_a_rebuild_that_was_rolled_back_is_no_repair(toy, cluster):
+def test_a_repair_that_was_rolled_back_counts(toy, cluster):
     toy.rebuilds, toy.node = True, 3
     toy.acts["do b"] = fails()
     ended(start, is_fix=True)
-    assert past_runs(cluster) == []
+    assert [(one.repaired, one.outcome) for one in past_runs(cluster)] == [(3, "undone")]

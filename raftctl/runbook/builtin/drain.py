@@ -82,8 +82,16 @@ class Drain(Runbook):
             what = f"drain node {node} of cluster {observed.cluster}"
         campaigned = status is None or status.runtime_config.enable_elect
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
+        has_work = status is None or (not campaigned if self.params.undo else campaigned or observed.leads(node))
         return Plan(
-            cluster=observed.cluster, what=what, findings=findings, steps=steps, tier=Tier.MODERATE, node=node, state=state
+            cluster=observed.cluster,
+            what=what,
+            findings=findings,
+            steps=steps,
+            tier=Tier.MODERATE,
+            node=node,
+            state=state,
+            has_work=has_work,
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
@@ -113,7 +121,7 @@ class Drain(Runbook):
         return [quorum_stays(observed, self._node)]
 
     def _disable_elections(self, run: Run) -> str:
-        _set(run, self._node, campaigns=False)
+        set_campaigns(run, self._node, campaigns=False)
         return f"node {self._node} starts no elections"
 
     def _enable_elections_again(self, run: Run) -> None:
@@ -125,7 +133,8 @@ class Drain(Runbook):
         return summary
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
-        return {"undo": self.params.undo, "handed_to": self.state.handed_to}
+        changed = self.state.campaigned != self.params.undo or self.state.handed_to is not None
+        return {"undo": self.params.undo, "handed_to": self.state.handed_to, "changed": changed}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         node = data["node"]
@@ -140,19 +149,21 @@ class Drain(Runbook):
 
 def drain(run: Run, node: int) -> HandOver:
     """Return when a node neither leads nor campaigns. A restart during the transfer switches its elections on again."""
-    _set(run, node, campaigns=False)
+    set_campaigns(run, node, campaigns=False)
     result = hand_over(run, node)
-    _set(run, node, campaigns=False)
+    set_campaigns(run, node, campaigns=False)
     return result
 
 
 def undrain(run: Run, node: int) -> str:
     """Return when a node campaigns again."""
-    _set(run, node, campaigns=True)
+    set_campaigns(run, node, campaigns=True)
     return f"node {node} can become leader again"
 
 
-def _set(run: Run, node: int, *, campaigns: bool) -> None:
+def set_campaigns(run: Run, node: int, *, campaigns: bool) -> None:
+    """Return when the elections of a running node are switched on or off."""
+
     def is_set(observed: Observation) -> bool:
         status = observed.status(node)
         return status is not None and not status.stopped and status.runtime_config.enable_elect is campaigns

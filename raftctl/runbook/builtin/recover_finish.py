@@ -15,20 +15,22 @@ from typing import Any
 import msgspec
 
 from raftctl.advice import Advice, Command, EngineCommand, Labelled, Placeholder
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
+from raftctl.checks.findings import Finding, LockHolder, finding, warning
 from raftctl.checks.member_rules import no_lock, one_leader
 from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import Proof, prove_equal
+from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner
+from raftctl.runbook.steps.node_outage import preflight
 from raftctl.session import Session
 from raftctl.text import are, human_seconds, node_list, printable
 
@@ -52,6 +54,7 @@ class GrowState(State, kw_only=True):
     """The results, for the receipt."""
 
     voters: list[int] = msgspec.field(default=[])
+    grows: bool = True
     catch_up_s: float | None = None
     proofs: dict[int, Proof] = msgspec.field(default={})
 
@@ -99,18 +102,14 @@ class FinishRecovery(Runbook):
             tier=Tier.MODERATE,
             node=self.params.first,
             steps=steps if others else ["the cluster keeps its one voter, unless you name more with --add ID=RAFT,URL"],
-            state=GrowState(cluster=observed.cluster),
+            state=GrowState(cluster=observed.cluster, grows=bool(joining)),
+            has_work=bool(joining),
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
         others = self.others
         return [
-            Step(
-                name="preflight",
-                title="Repeat the checks",
-                rules=lambda run, observed: self._rules(run.session, observed),
-                do=self._preflight,
-            ),
+            preflight(lambda run, observed: self._rules(run.session, observed), self._preflight),
             Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
             Step(name="catch-up", title="Wait until the new nodes have received all data", do=self._catch_up, nodes=others),
             Step(
@@ -139,9 +138,8 @@ class FinishRecovery(Runbook):
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers))
-        remedy = Advice(
-            "stop that node, then run on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted)
-        )
+        join, known = EngineCommand("new-cluster", config="node.toml", join=wanted), [*filter(None, statuses.values())]
+        remedy = Advice(*(site_among(known, node).while_stopped(f"node {node}", join) for node in sorted(strangers)))
         if self.params.first in strangers:  # the first node holds the data from which the cluster continues
             remedy = Advice(
                 f"keep the data of node {self.params.first}, and check that this plan was the one carried out there"
@@ -166,7 +164,7 @@ class FinishRecovery(Runbook):
                 not emptied,
                 f"{node_list(emptied)} returned without data" if emptied else "every member has its data",
                 "no member came back with another data directory",
-                hint=Command("rejoin-node", emptied[0], blank=True) if emptied else "",
+                hint=Command("rejoin-node", emptied[0]) if emptied else "",
             ),
         ]
 
@@ -174,14 +172,12 @@ class FinishRecovery(Runbook):
         count = len(self._voters(observed))
         if count % 2 == 0:
             measured = f"{count} voters tolerate no more failures than {count - 1}"
-            yield Finding(rule="odd-voters", verdict=Verdict.WARN, measured=measured, threshold="an odd number of voters")
+            yield warning("odd-voters", measured, "an odd number of voters")
         for node, named in sorted(self.params.members.items()):
             present = observed.membership.nodes.get(node, named)
             if present.raft != named.raft:
                 measured = printable(f"node {node} is already a member at {present.raft}, so {named.raft} is ignored")
-                yield Finding(
-                    rule="addresses", verdict=Verdict.WARN, measured=measured, threshold="an unused id for each new node"
-                )
+                yield warning("addresses", measured, "an unused id for each new node")
 
     def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""
@@ -230,7 +226,7 @@ class FinishRecovery(Runbook):
 
     def _prove(self, run: Run) -> str:
         proofs = self.state.proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
-        return f"the data is equal on {len(proofs) + 1} nodes"
+        return next((str(one) for one in proofs.values() if not one.equal), f"the data is equal on {len(proofs) + 1} nodes")
 
     def _others_than_leader(self, run: Run) -> list[int]:
         """Return the named nodes and the other voters that are up."""
@@ -245,17 +241,15 @@ class FinishRecovery(Runbook):
             "cluster_id": self.params.cluster_id,
             "voters": self.state.voters or sorted({self.params.first, *self.params.members}),
             "catch_up_s": self.state.catch_up_s,
+            "changed": self.state.grows,
             "proofs": self.state.proofs,
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
-        proof = next(iter(data["proofs"].values()), None)
+        proofs = [*data["proofs"].values()]
+        proved = [f"  proof:     {one['algorithm']} {one['digest']} on {len(proofs) + 1} nodes" for one in proofs[:1]]
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
-            *(
-                [f"  proof:     {proof['algorithm']} {proof['digest']} on {len(data['proofs']) + 1} nodes"]
-                if proof is not None
-                else []
-            ),
+            *(proved if all(one.get("equal", True) for one in proofs) else [NO_PROOF]),
             Labelled("  next:      ", Advice("take a backup", Command("backup save", Placeholder("DIR/")))),
         ]

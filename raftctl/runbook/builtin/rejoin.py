@@ -1,8 +1,9 @@
 """rejoin-node: wipes a voter, keeps its vote, and rebuilds it from the other nodes.
 
-The steps: stop the node; make the leader append a barrier that enough other voters hold; permit the node to
-rejoin with less data; check that leader and term are unchanged; wipe; start; wait until the node has caught
-up; prove that its data equals the leader's. The barrier is written after the stop, so everything that the
+The steps: compare the leader with another voter; stop the node; make the leader append a barrier that enough
+other voters hold; permit the node to rejoin with less data; check that leader and term are unchanged; wipe;
+start; wait until the node has caught up; prove that its data equals the leader's.
+The barrier is written after the stop, so everything that the
 node acknowledged is at or below the barrier.
 
 Rollback: before the wipe, the permission is revoked and the node is started. After the wipe, and until
@@ -19,7 +20,7 @@ Source: docs/rejoin.md; spec/RejoinKept.tla.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -30,28 +31,31 @@ from raftctl.checks.findings import Finding, LockHolder, Verdict
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import quorum_stays, rejoin_rules, wipe_rules
-from raftctl.cluster.models import BarrierReply, Expect, LogId, NodeStatus, RetiredList, index_of
+from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
+from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
-from raftctl.runbook.state import Facts
+from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import CatchUp, watch_catch_up
-from raftctl.runbook.steps.digest_proof import Proof, prove_equal
+from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
-    ARM_TTL_S,
     allow_revert,
     barrier_without,
     clean_up,
     disarm,
+    grant_revert,
     hand_over,
     leader_without,
 )
 from raftctl.runbook.steps.node_outage import preflight, why_gone
+from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
@@ -64,6 +68,7 @@ class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         blank: Whether the data directory is lost.
+        discards: Whether the node's old data is deleted before the new data arrives.
         timeout_s: The time limit for the catch-up, and for a person to follow the manual driver.
     """
 
@@ -71,6 +76,7 @@ class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
     driver: str
     timeout_s: float
     blank: bool = False
+    discards: bool = False
 
 
 class RejoinState(wipe.WipeState, kw_only=True):
@@ -80,6 +86,8 @@ class RejoinState(wipe.WipeState, kw_only=True):
         incarnation: The node's incarnation when the plan was made.
         transfers: Whether the node led when the plan was made.
         ran: Whether the node's engine ran when the plan was made.
+        drained: Whether the node was drained when it was stopped.
+        discarded: Whether the run has begun to delete the old data.
         stops_writes: Whether the plan says that writes stop while the node is away.
         leader: The node that wrote the barrier and granted the permission, in `term`.
     """
@@ -89,6 +97,8 @@ class RejoinState(wipe.WipeState, kw_only=True):
     reason: str = ""
     transfers: bool = False
     ran: bool = True
+    drained: bool = False
+    discarded: bool = False
     stops_writes: bool = False
     leader: int | None = None
     term: int | None = None
@@ -97,28 +107,81 @@ class RejoinState(wipe.WipeState, kw_only=True):
     proof: Proof | None = None
 
 
-class Rejoin(Runbook):
-    """The runbook for one node."""
+class Rebuild(Runbook):
+    """What the two procedures of `rejoin-node` share. `is_asked` says whether the operator typed `--blank`."""
 
     name = "rejoin-node"
     rebuilds = True
+    doubt = ""
+    """Why an earlier run's rebuild of the node no longer counts, if a fresh check has found a reason."""
+
+    def __init__(self, params: RejoinParams, *, is_asked: bool = False) -> None:
+        self.params: RejoinParams = params
+        self._is_asked = is_asked
+        self.node = self._target = params.node
+        command = Command("rejoin-node", params.node, blank=is_asked, discard_old_data=params.discards)
+        self.command = with_driver(command, [params.driver])
+
+    @property
+    def goals(self) -> Collection[str]:
+        """Either procedure replaces an unfinished run of the other, as when a node loses its disk during a wipe."""
+        return [self._goal_of(msgspec.structs.replace(self.params, blank=blank)) for blank in (False, True)]
+
+    def still_holds(self, observed: Observation) -> bool:
+        return not self.doubt and super().still_holds(observed)
+
+    def _driver(self, run: Run) -> Driver:
+        params = self.params
+        return driver_of(run, params.node, params.driver, run.state.cluster, params.timeout_s, wipes=not params.blank)
+
+    def _check_incarnation(self, status: NodeStatus | None, planned: str) -> None:
+        """Refuse a node whose directory was replaced since the plan was made."""
+        if status is not None and status.incarnation != planned:
+            message = f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan is for {planned[:8]}"
+            rule = "blank-target" if self.params.blank else "identity"
+            raise CtlError("refused", message, rule_ids=[rule], hint="run the command again to make a new plan")
+
+    def _check_source(self, run: Run) -> str:
+        return check_source(run, self._target)
+
+    @property
+    def _discarding(self) -> list[str]:
+        """The line of the plan for `--discard-old-data`."""
+        return [f"delete all old data of node {self._target}, which cannot be undone"] if self.params.discards else []
+
+    def _last_steps(self, prove: Callable[[Run], str]) -> list[Step]:
+        """Return the proof and the clean-up. A run that is resumed after its proof repeats the proof."""
+
+        def prove_again(run: Run) -> None:
+            if run.is_resumed:
+                prove(run)
+
+        last = msgspec.structs.replace(clean_up(self._target), verify=prove_again)
+        return [Step(name="prove", title="Compare the data with the leader", do=prove), last]
+
+
+class Rejoin(Rebuild):
+    """The procedure for a node that has its vote."""
+
     state_type = RejoinState
     state: RejoinState
 
     def __init__(self, params: RejoinParams) -> None:
-        self.params: RejoinParams = params
-        self.node = self._target = params.node
-        self.command = with_driver(Command("rejoin-node", params.node), [params.driver])
+        super().__init__(params)
         self.rolled_back = f"node {params.node} has its old data"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Return the progress of an earlier run, or None to start anew.
 
-        A run is not continued if it has not begun to stop its node, or if the rebuilt node is damaged again.
+        A run is not continued if it has not begun to stop its node, or if the node is faulty again after its wipe.
         """
-        status = observed.status(self._target)
-        is_damaged = status is not None and status.is_damaged and status.recovering is None and "start" in progress.done
-        return None if is_damaged or "stop" not in progress.begun else with_own_driver(session, self.params, progress)
+        replication = observed.replication(self._target)
+        is_awaited = replication is not None and replication.revert_armed  # the node has not come back empty yet
+        is_outdated = self.doubt and progress.facts.get("wipe_order") and not is_awaited
+        is_gone = why_gone(self._target, observed, incarnation=progress.facts.get("incarnation", ""))
+        if is_outdated or (is_gone and not progress.undoing) or "stop" not in progress.begun:
+            return None
+        return with_own_driver(session, self.params, progress)
 
     def why_needless(self, run: Run, observed: Observation) -> str:
         """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
@@ -138,19 +201,24 @@ class Rejoin(Runbook):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
-        findings = rejoin_rules(observed, node, lock_holder)
+        findings = rejoin_rules(observed, node, lock_holder, discards=self.params.discards)
         transfers = any(item.verdict is Verdict.STEP for item in findings)
         left = tolerance_left(observed, node)
         tolerance = "writes stop" if left < 0 else f"the cluster {tolerates(left)}"
         first = [f"transfer leadership from node {node} to another voter"] if transfers else []
         no_return = "the wipe begins"
         if undoes_wipes(session, node, self.params.driver):
-            no_return = "the node has received new data"
+            no_return = "the old data is deleted" if self.params.discards else "the node has received new data"
         status = observed.status(node)
+        data = (
+            f"{status.data_fault} data" if status is not None and (status.is_damaged or status.cannot_start) else "its data"
+        )
+        procedure = f"node {node} has {data}, so it is wiped and keeps its vote"
+        procedure += f"; the earlier run does not count, because {self.doubt}" if self.doubt else ""
         return Plan(
             cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster}",
-            findings=findings,
+            findings=[*findings, SOURCE_AGREES],
             tier=Tier.SEVERE,
             node=node,
             steps=[
@@ -158,9 +226,10 @@ class Rejoin(Runbook):
                 f"stop the engine of node {node} ({self.params.driver}); until it is back, {tolerance}",
                 f"make sure that the other voters have every write, then allow node {node} to come back empty",
                 f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
+                *self._discarding,
                 "start the node, wait until it has caught up, and compare its data with the leader",
             ],
-            notes=[rollback_note(no_return)],
+            notes=[*([procedure] if findings[0].verdict is Verdict.OK else []), rollback_note(no_return)],
             state=RejoinState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
@@ -175,6 +244,7 @@ class Rejoin(Runbook):
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
         node, driver, state, gone = self._target, self.params.driver, self.state, self._why_gone
+        discards = self.params.discards
         first = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
@@ -182,14 +252,14 @@ class Rejoin(Runbook):
         )
         return [
             *([first] if state.transfers else []),
-            preflight(lambda _run, observed: rejoin_rules(observed, node, None)),
+            preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._check_source),
             Step(
                 name="stop",
                 title=f"Stop the engine of node {node} ({driver})",
                 driver=driver,
                 stops=True,
                 try_tools=lambda run: self._driver(run).check(),
-                precheck=lambda run: self._check_identity(status_if_up(run.client, node)),
+                precheck=self._before_stop,
                 rules=self._rules_to_stop,
                 do=self._stop,
                 verify=self._check_stopped,
@@ -207,6 +277,7 @@ class Rejoin(Runbook):
                 name="wipe",
                 title=f"Wipe node {node}, keeping its vote",
                 driver=driver,
+                precheck=self._check_source,
                 rules=self._rules_to_wipe,
                 do=lambda run: wipe.wipe(run, state, node, self._driver(run), lambda: self._order(run)),
                 verify=lambda run: wipe.check_wiped(run, state, node),
@@ -225,8 +296,7 @@ class Rejoin(Runbook):
                 why_gone=gone,
             ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
-            Step(name="prove", title="Compare the data with the leader", do=self._prove),
-            clean_up(node),
+            *self._last_steps(self._prove),
         ]
 
     def has_stopped_writes(self, run: Run) -> bool:
@@ -245,15 +315,12 @@ class Rejoin(Runbook):
     def _why_gone(self, observed: Observation) -> str:
         return why_gone(self._target, observed, incarnation=self.state.incarnation)
 
-    def _driver(self, run: Run) -> Driver:
-        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s, wipes=True)
-
     # -- the rules of the steps --------------------------------------------------------------------
 
     def _rules_to_stop(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for the stop. A running node is stopped only if a new run could stop it now."""
         node = self._target
-        rules = rejoin_rules(observed, node, None) if observed.runs(node) else []
+        rules = rejoin_rules(observed, node, None, discards=self.params.discards) if observed.runs(node) else []
         stays = quorum_stays(observed, node, planned=self.state.stops_writes)
         return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission belong to this run
 
@@ -276,21 +343,20 @@ class Rejoin(Runbook):
 
     # -- before the wipe ---------------------------------------------------------------------------
 
-    def _check_identity(self, status: NodeStatus | None) -> None:
-        planned = self.state.incarnation
-        if status is not None and status.incarnation != planned:
-            message = f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan is for {planned[:8]}"
-            raise CtlError("refused", message, rule_ids=["identity"], hint="run the command again to make a new plan")
+    def _before_stop(self, run: Run) -> None:
+        self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+        self._check_source(run)
 
     def _stop(self, run: Run) -> str:
         """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""
         status = status_if_up(run.client, self._target)
-        self._check_identity(status)
+        self._check_incarnation(status, self.state.incarnation)
         if status is not None and status.leads and not status.stopped:  # the node was elected after the plan was made
             hand_over(run, self._target)
         if status is not None:
             self.state.engine_run = status.engine_run
             self.state.ran |= not status.stopped
+            self.state.drained |= not status.runtime_config.enable_elect
             run.save()
         self._driver(run).stop()
         return f"the engine of node {self._target} is stopped"
@@ -299,12 +365,21 @@ class Rejoin(Runbook):
         if is_up(run.client, self._target):
             raise CtlError("not_observed", f"the engine of node {self._target} is running, although it was stopped")
 
+    def _start_node(self, run: Run) -> None:
+        """Start the node, and drain it again if it was drained, because a start ends a drain."""
+        self._driver(run).start()
+        if self.state.drained:
+            set_campaigns(run, self._target, campaigns=False)
+
     def _start_again(self, run: Run) -> None:
         if not self.state.ran and not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
             return  # the node's engine was stopped before the run, too
-        self._driver(run).start()
+        if self.state.ran:
+            self._start_node(run)
+        runs = self.state.ran or wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
         if self.state.ran_wiped:
-            self._until_followed(run)
+            if runs:
+                self._until_followed(run)
             disarm(run, self._target)
 
     def _until_followed(self, run: Run) -> None:
@@ -334,8 +409,7 @@ class Rejoin(Runbook):
                 self._stop(run)
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
-            expect = Expect(term=leader.term, leader=leader.node_id)
-            run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+            grant_revert(run, leader, self._target)
             self.state.leader, self.state.term, self.state.barrier = leader.node_id, leader.term, barrier
             return f"{node_list(barrier.acked_by, 'has', 'have')} every write up to the barrier, {barrier.log_id}"
 
@@ -345,7 +419,7 @@ class Rejoin(Runbook):
         if self.state.ran_wiped and not self._why_gone(observed := run.client.observe()):
             if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
                 # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
-                self._driver(run).start()
+                self._start_node(run)
             # The undo discards what the node acknowledged after the wipe, so the leader must accept the shorter log.
             allow_revert(run, self._target)
         else:
@@ -377,13 +451,14 @@ class Rejoin(Runbook):
                 raise CtlError(
                     "refused", f"{why} each time the step was repeated, so nothing was wiped", rule_ids=["one-leader"]
                 )
+            self._check_source(run)
             self._protect(run)
             run.save()
 
     def _why_unprotected(self, run: Run) -> str:
         observed = run.client.observe()
         leader, status = observed.leader, observed.status(self._target)
-        self._check_identity(status)
+        self._check_incarnation(status, self.state.incarnation)
         if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
             return f"node {self._target} was started"
         if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
@@ -402,8 +477,18 @@ class Rejoin(Runbook):
     def _start(self, run: Run) -> str:
         self.state.ran_wiped = True
         run.save()
-        self._driver(run).start()
+        self._discard(run)
+        self._start_node(run)
         return f"the node starts no election and serves no read until it has {self._barrier}"
+
+    def _discard(self, run: Run) -> None:
+        """Delete the old data on request. If the driver has stopped the process, that must wait for the start."""
+        node, state = self._target, self.state
+        if self.params.discards and (status := status_if_up(run.client, node)) is not None and status.can_discard:
+            wipe.check_seen(run, state, node)
+            state.recovered, state.discarded = f"the old data of node {node} is deleted", True
+            run.save()
+            wipe.discard_retired(run, node)
 
     def _check_started(self, run: Run) -> None:
         if run.client.status(self._target).stopped:
@@ -416,6 +501,7 @@ class Rejoin(Runbook):
 
     def _catch_up(self, run: Run) -> str:
         state = self.state
+        self._discard(run)
         state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params.timeout_s)
         state.recovered = f"node {self._target} has already received new data (beyond {self._barrier})"
         return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
@@ -433,15 +519,15 @@ class Rejoin(Runbook):
 
     def secure(self, run: Run) -> None:
         if self.state.wipe_order is not None:
-            self._driver(run).start()
+            self._start_node(run)
 
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
-        facts = super().receipt(run)
-        return {name: facts[name] for name in ("incarnation", "driver", "barrier", "retired_to", "catch_up", "proof")}
+        kept = ("incarnation", "driver", "source_check", "barrier", "retired_to", "discarded", "catch_up", "proof")
+        return {name: facts_of(run.state)[name] for name in kept}
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         return [*proof_lines(data), *_barrier_lines(data)]
 
 
@@ -472,9 +558,11 @@ def with_own_driver(session: Session, params: RejoinParams, progress: RunProgres
     return msgspec.structs.replace(progress, facts=progress.facts | {"driver": params.driver})
 
 
-def proof_lines(data: Mapping[str, Any]) -> list[str]:
+def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     """Return the proof as text, for both kinds of rejoin."""
     proof, catch_up = data["proof"], data["catch_up"]
+    if not proof.get("equal", True):
+        return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", NO_PROOF]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
     other = proof.get("compared_with") or proof["leader"]
     whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
@@ -491,5 +579,5 @@ def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
     where = data["retired_to"] or "in its data directory, under an unknown name"
     return [
         f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}",
-        f"  old data:  {where} (kept on the node until you remove it)",
+        "  old data:  " + ("deleted" if data.get("discarded") else f"{where} (kept on the node until you remove it)"),
     ]

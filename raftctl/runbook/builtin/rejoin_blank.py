@@ -1,4 +1,4 @@
-"""rejoin-node --blank: re-admits a voter that lost its data directory, and with it its vote.
+"""rejoin-node: re-admits a voter that lost its data directory, and with it its vote.
 
 For Raft a blank node is a new server with the id and addresses of the old server. With permission, the leader
 adds the node as a learner. Once the node has caught up, the leader replaces the old incarnation with the new
@@ -9,7 +9,7 @@ the change.
 
 An older copy of the directory may lack votes, so it counts as lost. The node moves the copy aside first, and
 starts empty. The move is not rolled back: the copy can never be used again, and is kept.
-Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
+Source: docs/rejoin.md; docs/internals/design.md.
 """
 
 from __future__ import annotations
@@ -27,23 +27,26 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
-from raftctl.checks.recovery_advice import must_retire
+from raftctl.checks.recovery_advice import has_lost_vote, must_retire
 from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
-from raftctl.cluster.models import Expect, index_of
+from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, rollback_note, with_own_driver
-from raftctl.runbook.drivers.interface import Driver, status_if_up
-from raftctl.runbook.drivers.selection import driver_of, with_driver
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
-from raftctl.runbook.state import Facts, State, state_of
+from raftctl.output.render import Part
+from raftctl.runbook.builtin.drain import set_campaigns
+from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, with_own_driver
+from raftctl.runbook.drivers.interface import status_if_up
+from raftctl.runbook.framework import Plan, Run, Step
+from raftctl.runbook.state import Facts, State, facts_of, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
-from raftctl.runbook.steps.leadership import ARM_TTL_S, clean_up, disarm, leader_without
-from raftctl.runbook.steps.node_outage import why_gone
+from raftctl.runbook.steps.leadership import disarm, grant_revert, leader_without
+from raftctl.runbook.steps.node_outage import preflight, why_gone
+from raftctl.runbook.steps.source_check import SOURCE_AGREES
+from raftctl.runbook.steps.wipe import discard_retired
 from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 from raftctl.views.catch_up import show_catch_up
@@ -58,14 +61,18 @@ class BlankState(State, kw_only=True):
 
     Attributes:
         starts: Whether the node was down when the plan was made, so that the run starts it.
+        is_chosen: Whether raftctl chose this procedure, and not the operator.
         retires: Whether the plan allows the run to set an older copy of the directory aside.
+        drained: Whether the node was drained when the plan was made.
         incarnation: The incarnation that will be admitted; empty until it was observed.
         allowed_again: How often a new leader was granted the permission.
     """
 
     driver: str = ""
     starts: bool = False
+    is_chosen: bool = False
     retires: bool = False
+    drained: bool = False
     old_incarnations: list[str] = msgspec.field(default=[], name="old_lives")
     incarnation: str = ""
     allowed_again: int = 0
@@ -73,19 +80,12 @@ class BlankState(State, kw_only=True):
     proof: Proof | None = None
 
 
-class RejoinBlank(Runbook):
-    """The runbook for one node."""
+class RejoinBlank(Rebuild):
+    """The procedure for a node that has lost its vote."""
 
-    name = "rejoin-node"
-    rebuilds = True
     happens_once = True
     state_type = BlankState
     state: BlankState
-
-    def __init__(self, params: RejoinParams) -> None:
-        self.params: RejoinParams = params
-        self.node = self._target = params.node
-        self.command = with_driver(Command("rejoin-node", params.node, blank=True), [params.driver])
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Return the progress of an earlier run. If the node's directory has changed again, return None to start anew."""
@@ -107,24 +107,32 @@ class RejoinBlank(Runbook):
         if retires:
             which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
             first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
+        directory = "an older copy of its directory" if retires else "an empty directory"
+        procedure = f"node {node} has {directory}, so it is admitted as a new server"
+        rules = blank_rules(
+            observed, node, lock_holder, starts=starts, is_asked=self._is_asked, discards=self.params.discards
+        )
         return Plan(
             cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
-            findings=blank_rules(observed, node, lock_holder, starts=starts),
+            findings=[*rules, SOURCE_AGREES],
             tier=Tier.SEVERE,
             node=node,
             steps=[
                 *first,
+                *self._discarding,
                 f"allow the leader to admit the empty node {node}; until the node votes again, the cluster {tolerance}",
                 "the leader adds the node as a learner, sends it all data, and then makes it a voter again",
                 "wait until the node votes, and compare its data with the leader",
             ],
-            notes=[rollback_note("the node is admitted")],
+            notes=[*([procedure] if has_lost_vote(observed, node) else []), rollback_note("the node is admitted")],
             state=BlankState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
                 starts=starts,
+                is_chosen=not self._is_asked,
                 retires=retires,
+                drained=status is not None and not status.runtime_config.enable_elect,
                 old_incarnations=list(observed.membership.incarnations.get(node, ())),
             ),
         )
@@ -145,7 +153,7 @@ class RejoinBlank(Runbook):
         return [
             *([first] if self.state.starts else []),
             *([retire] if self.state.retires else []),
-            Step(name="preflight", title="Repeat the checks", rules=self._rules, do=self._preflight),
+            preflight(self._rules, self._preflight),
             Step(
                 name="allow",
                 title=f"Allow the leader to admit node {node}",
@@ -154,8 +162,7 @@ class RejoinBlank(Runbook):
             ),
             Step(name="admit", title=f"Wait until node {node} is a learner", do=self._admit),
             Step(name="replace", title=f"Wait until node {node} has caught up and votes again", do=self._replace),
-            Step(name="prove", title="Compare the data with the leader", do=self._prove),
-            clean_up(node),
+            *self._last_steps(self._prove),
         ]
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
@@ -169,9 +176,6 @@ class RejoinBlank(Runbook):
             Command("runs show", run.run_id),
         )
 
-    def _driver(self, run: Run) -> Driver:
-        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s)
-
     def _start(self, run: Run) -> str:
         self._driver(run).start()
         return f"node {self._target} answers"
@@ -179,7 +183,15 @@ class RejoinBlank(Runbook):
     def _rules(self, run: Run, observed: Observation) -> list[Finding]:
         done, state = run.progress.done, self.state
         starts, retires = state.starts and "start" not in done, state.retires and "retire" not in done
-        found = blank_rules(observed, self._target, None, starts=starts, retires=retires)
+        found = blank_rules(
+            observed,
+            self._target,
+            None,
+            starts=starts,
+            retires=retires,
+            is_asked=not state.is_chosen,
+            discards=self.params.discards,
+        )
         # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
         return [one for one in found if not (retires and one.rule == "no-lock")]
 
@@ -206,13 +218,16 @@ class RejoinBlank(Runbook):
                 ) from error
             run.note(printable(reply.detail))
 
+        self._check_source(run)
         reach(run, is_empty, retire, f"the data directory of node {node} is not empty", told_by=(node,))
+        if self.state.drained:
+            set_campaigns(run, node, campaigns=False)
         return f"node {node} runs with an empty data directory"
 
     def _preflight(self, run: Run) -> str:
         """Record the node's new incarnation. Only this incarnation will be admitted."""
         self.state.incarnation = retry_on_leader_change(run, lambda: run.client.status(self._target)).incarnation
-        return f"all checks passed, and the new incarnation is {self.state.incarnation[:8]}"
+        return f"{self._check_source(run)}, and the new incarnation is {self.state.incarnation[:8]}"
 
     # -- the permission ----------------------------------------------------------------------------
 
@@ -221,10 +236,12 @@ class RejoinBlank(Runbook):
             observed = run.client.observe()
             if self._is_admitted(observed):
                 return f"the leader has already admitted node {self._target}"
-            self._check_incarnation(run)
+            self._check_source(run)
+            self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+            if self.params.discards and run.client.status(self._target).can_discard:
+                discard_retired(run, self._target)
             leader = leader_without(observed, self._target)
-            expect = Expect(term=leader.term, leader=leader.node_id)
-            run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+            grant_revert(run, leader, self._target)
             return f"node {leader.node_id}, leader of term {leader.term}, may admit node {self._target} once"
 
         return retry_on_leader_change(run, attempt)
@@ -243,26 +260,12 @@ class RejoinBlank(Runbook):
                 )
                 self._allow(run)
             if not again():
-                self._check_incarnation(run)
+                self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
         return f"node {self._target} is a member with its new incarnation"
 
     def _is_admitted(self, observed: Observation) -> bool:
         return self.state.incarnation in observed.membership.incarnations.get(self._target, ())
-
-    def _check_incarnation(self, run: Run) -> None:
-        """Check that the node has the incarnation that the plan saw.
-
-        Raises:
-            CtlError: `refused` if the incarnation has changed again.
-        """
-        status = status_if_up(run.client, self._target)
-        if status is not None and status.incarnation != self.state.incarnation:
-            message = (
-                f"node {self._target} now has incarnation {status.incarnation[:8]}, "
-                f"but the run was started for {self.state.incarnation[:8]}"
-            )
-            raise CtlError("refused", message, rule_ids=["blank-target"], hint="run the command again to make a new plan")
 
     # -- catch-up ----------------------------------------------------------------------------------
 
@@ -271,7 +274,7 @@ class RejoinBlank(Runbook):
         watch = Watch()
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
-                self._check_incarnation(run)
+                self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
                 watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
                 is_still = watch.still_s > STALL_S
@@ -314,10 +317,10 @@ class RejoinBlank(Runbook):
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
-        kept = ("incarnation", "old_lives", "driver", "allowed_again", "catch_up", "proof")
-        facts = super().receipt(run)
+        kept = ("incarnation", "old_lives", "driver", "source_check", "allowed_again", "catch_up", "proof")
+        facts = facts_of(run.state)
         return {name: facts[name] for name in kept} | {"old_incarnations": self.state.old_incarnations, "blank": True}
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         old = ", ".join(incarnation[:8] for incarnation in data["old_lives"])
         return [*proof_lines(data), f"  incarnation: {data['incarnation'][:8]} replaces {old}"]

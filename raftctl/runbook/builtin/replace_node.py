@@ -39,10 +39,11 @@ from raftctl.runbook.builtin.rejoin import rollback_note
 from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import Proof, prove_equal
+from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
 from raftctl.runbook.steps.node_outage import preflight
+from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
 from raftctl.session import Session
 from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
@@ -93,7 +94,7 @@ class ReplaceNode(Runbook):
         return Plan(
             cluster=observed.cluster,
             what=f"replace node {old} of cluster {observed.cluster} with node {new}",
-            findings=self._rules(observed, lock_holder),
+            findings=[*self._rules(observed, lock_holder), SOURCE_AGREES],
             tier=Tier.SEVERE,
             node=old,
             steps=[
@@ -111,7 +112,7 @@ class ReplaceNode(Runbook):
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
         old, new = self.params.old, self.params.new
         return [
-            preflight(lambda _run, observed: self._rules(observed, None)),
+            preflight(lambda _run, observed: self._rules(observed, None), lambda run: check_source(run, new)),
             Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
             Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up, nodes=[new]),
             Step(name="hand-over", title=f"Move leadership off node {old}", do=lambda run: hand_over(run, old).summary),
@@ -133,12 +134,8 @@ class ReplaceNode(Runbook):
         known = membership.nodes.get(new)
         same = new not in membership.learners or known == self.params.address
         measured = "it is a voter" if new in voters else "not a member" if known is None else f"a learner at {known.raft}"
-        taken = [
-            node
-            for node, address in membership.nodes.items()
-            if node != new
-            and {address.raft, address.management} & {self.params.address.raft, self.params.address.management}
-        ]
+        places = {self.params.address.raft, self.params.address.management}
+        taken = [node for node, one in membership.nodes.items() if node != new and {one.raft, one.management} & places]
         return [
             finding("target-voter", old in voters, are("voter", voters), f"node {old} is a voter"),
             finding(
@@ -159,6 +156,7 @@ class ReplaceNode(Runbook):
 
     def _add(self, run: Run) -> str:
         new = self.params.new
+        check_source(run, new)
         add_learner(run, new, self.params.address)
         return f"node {new} is a learner"
 
@@ -196,9 +194,6 @@ class ReplaceNode(Runbook):
     def _replace(self, run: Run) -> str:
         old, new = self.params.old, self.params.new
 
-        def is_replaced(observed: Observation) -> bool:
-            return is_settled(observed) and observed.role(new) == Role.VOTER and observed.role(old) == Role.NONE
-
         def replace(observed: Observation) -> None:
             expect = same_members(observed)
             if not is_settled(observed):
@@ -212,7 +207,7 @@ class ReplaceNode(Runbook):
                 wanted = sorted({*observed.membership.voters, new} - {old})
                 run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        reach(run, is_replaced, replace, f"node {old} has not been replaced")
+        reach(run, self.still_holds, replace, f"node {old} has not been replaced")
         return f"node {new} votes instead of node {old}"
 
     def _prove(self, run: Run) -> str:
@@ -236,13 +231,18 @@ class ReplaceNode(Runbook):
             "address": msgspec.to_builtins(self.params.address),
             "catch_up_s": self.state.catch_up_s,
             "proof": self.state.proof,
+            "source_check": self.state.source_check,
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         proof = data["proof"]
+        votes = f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}"
+        left = f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them"
+        if not proof.get("equal", True):
+            return [f"{votes}.", NO_PROOF, left]
         return [
-            f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}, and its data equals the leader's.",
+            f"{votes}, and its data equals the leader's.",
             f"  proof:     {proof['algorithm']} {proof['digest']}",
             f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
-            f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them",
+            left,
         ]

@@ -296,4 +296,4 @@ class MemberDriver:
 
     def _show(self, line: str) -> None:
         if LINE.match(line) is None:
-            self._run.output.note(f"      | {line}")
+            self._run.quote(line)

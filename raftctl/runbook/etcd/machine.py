@@ -1,14 +1,28 @@
-"""A member of etcd as its driver sees it: where the member runs, the command of each verb, and whether the commands work."""
+"""A member of etcd as its driver sees it: where the member runs, the command of each verb, and whether the commands work.
+
+The `check` of each shipped script requires the following:
+
+- all scripts: The directories can be changed, and a `--wal-dir` is not a mount point.
+- all scripts, for a restore: `etcd-data.sh` and `tar` exist, and the data disk has room for the
+  database and 128 MB of log.
+- `kubeadm.sh`: No other file among the manifests defines the member, and the manifest has no
+  `--force-new-cluster`. For a rebuild, the manifest is this member's, and `--initial-cluster` can be
+  set in it.
+- `systemd.sh`: The unit exists, reads `ENV_FILE`, and has no option on its command line that the script
+  would miss.
+- `docker.sh`: The daemon answers, and `OPTIONS_FILE` is complete.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
+from urllib.parse import urlsplit
 
 import msgspec
 
 from raftctl.advice import Advice
-from raftctl.checks.findings import Finding, Verdict, finding, refusal
+from raftctl.checks.findings import Finding, enforce, finding, warning
 from raftctl.client.etcd.messages import Place
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import ask_each
@@ -120,7 +134,8 @@ class Machine(msgspec.Struct, frozen=True):
                 argument or "-",
                 *(self.process.directories if self.process else ["DATA-DIR"]),
             ]
-        known = {"node": self.node, "name": self.place.name, "member_id": self.place.old_id, **values}
+        host = urlsplit(self.place.peer_url).hostname
+        known = {"node": self.node, "host": host, "name": self.place.name, "member_id": self.place.old_id, **values}
         return verb_words(session.settings.node(self.node), self.node, verb, known)
 
 
@@ -161,7 +176,7 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
     parts += [f"you operate {node_list(asked)} by hand"] if asked else []
     if parts:
         measured = f"not checked, because {' and '.join(parts)}"
-        return Finding(rule=DRIVERS_WORK, verdict=Verdict.WARN, measured=measured, threshold=wanted, overridable=True)
+        return warning(DRIVERS_WORK, measured, wanted, overridable=True)
     return finding(DRIVERS_WORK, True, f"checked for {node_list([*checked])}", wanted, overridable=True)
 
 
@@ -171,6 +186,5 @@ def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
     Raises:
         CtlError: `refused` if a driver cannot do its work.
     """
-    findings = [] if DRIVERS_WORK in run.overrides else [drivers_work(run.session, machines, needs)]
-    if error := refusal(findings, "stop the member"):
-        raise error
+    if DRIVERS_WORK not in run.overrides:
+        enforce([drivers_work(run.session, machines, needs)], "stop the member")

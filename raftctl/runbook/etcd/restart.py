@@ -7,14 +7,13 @@ at the first member that does not return. Source: etcd's upgrade guides (one mem
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Final
+from typing import ClassVar
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.rebuild import alarm_names
-from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
@@ -22,9 +21,15 @@ from raftctl.client.etcd.messages import Place
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartState, RollingRestart, restart_order, stopped_node_first
+from raftctl.runbook.builtin.rolling_restart import (
+    NO_NODE,
+    RestartState,
+    RollingRestart,
+    restart_order,
+    restart_sentence,
+    stopped_node_first,
+)
 from raftctl.runbook.etcd.driver import MemberDriver
 from raftctl.runbook.etcd.local_driver import MemberProcess
 from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
@@ -33,10 +38,9 @@ from raftctl.runbook.etcd.static_pod import StaticPod
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.state import State, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
+from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
 from raftctl.session import Session
-from raftctl.text import human_seconds, node_list
-
-_POLL_EVERY_S: Final = 0.2
+from raftctl.text import counted, node_list
 
 
 class EtcdRestartState(RestartState, kw_only=True):
@@ -88,12 +92,7 @@ class EtcdRestart(RollingRestart):
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
             findings.append(drivers_work(session, machines, Needs()))
-        leader = observed.leader.node_id if observed.leader is not None else None
-        steps = [
-            f"{'transfer leadership, then ' if node == leader else ''}restart node {node} ({self.params.drivers[node]}), "
-            "and wait until it has caught up"
-            for node in order
-        ]
+        steps = [restart_sentence(self.verb, node, self.params.drivers[node], observed) for node in order]
         return Plan(
             cluster=observed.cluster,
             what=f"restart {node_list(order)} of cluster {observed.cluster}",
@@ -115,7 +114,7 @@ class EtcdRestart(RollingRestart):
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         if node not in self.state.stopping:
-            self._wait_until_all_follow(run)
+            wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
         driver, state = self._member(run, node), self.state
@@ -128,7 +127,7 @@ class EtcdRestart(RollingRestart):
             state.stopped[node] = True
             run.save()
         driver.start()
-        self._wait_until_all_follow(run)
+        wait_until_healthy(run, self.params.timeout_s)
         return f"node {node} is running again and has caught up"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
@@ -139,51 +138,22 @@ class EtcdRestart(RollingRestart):
         elif node in state.stopping and not is_back:
             driver.start_as_before(state.initial_cluster)
 
-    def _wait_until_all_follow(self, run: Run) -> None:
-        """Wait until there is a leader, and every member answers and has caught up.
-
-        Raises:
-            CtlError: `not_observed` if that does not happen in time. The message says what is missing.
-        """
-        again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
-        while lacking := _lacking(run.client.observe()):
-            if not again():
-                message = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"
-                raise CtlError("not_observed", message, hint=Advice("no other member was restarted", see("doctor")))
-
     def _member(self, run: Run, node: int) -> MemberDriver:
         machine = Machine.of(self.state, node, self.params.drivers[node], self.state.members[node])
         return MemberDriver(run, self.state, machine, self.params.timeout_s, Needs())
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:
-    lacking = _lacking(observed)
     # a larger quota needs a restart
     alarms = [alarm for status in observed.statuses for alarm in status.alarms if alarm.code != "nospace"]
     voters = observed.membership.voters
     findings = [
         has_leader(observed),
-        finding(
-            "all-healthy",
-            not lacking,
-            "; ".join(lacking) or "every member answers and has caught up",
-            f"every member answers, and is at most {CAUGHT_UP_LAG} entries behind",
-            hint=see("doctor"),
-        ),
+        msgspec.structs.replace(all_healthy(observed), hint=Advice(see("doctor"))),
         finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint=see("doctor")),
         no_lock(observed, NO_NODE, lock_holder),
     ]
     if len(voters) < 3 and {*order} & {*voters}:
-        measured = f"{len(voters)} voter{'s' if len(voters) != 1 else ''}: writes stop while a member is away"
+        measured = f"{counted(len(voters), 'voter')}: writes stop while a member is away"
         findings.append(finding("writes-go-on", False, measured, "at least 3 voters", overridable=True))
     return findings
-
-
-def _lacking(observed: Observation) -> list[str]:
-    """Return the problems that must end before a member may be stopped."""
-    if observed.leader is None:
-        return ["there is no leader"]
-    members = [*observed.membership.voters, *observed.membership.learners]
-    silent = [node for node in members if observed.status(node) is None]
-    behind = [f"node {node} is {lag} entries behind" for node in members if (lag := observed.lag(node) or 0) > CAUGHT_UP_LAG]
-    return [f"node {node} does not answer" for node in silent] + behind

@@ -7,6 +7,11 @@ runs.
 
 Machines that were off may return at any time, and their old cluster may then acknowledge writes. So no member
 is loaded, and no `load` is printed, once a member has answered for any cluster other than the new cluster.
+
+Members that are already down are stopped first, so a machine that is off ends the run before a working member
+is stopped. If the cluster had no quorum at the plan, `quorum-lost` and `snapshot-latest` are checked before each
+stop. The rules remember what any command with the same state directory has seen of the old cluster, and
+`snapshot-latest` also needs the same context.
 Source: etcd's guide to disaster recovery.
 """
 

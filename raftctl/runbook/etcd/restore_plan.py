@@ -16,7 +16,7 @@ from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopped, members_known, quorum_lost, same_cluster
 from raftctl.checks.etcd.revision import highest_revision
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, unknown
+from raftctl.checks.findings import Finding, LockHolder, finding, unknown, warning
 from raftctl.checks.member_rules import no_lock
 from raftctl.client.etcd.messages import Member, Place
 from raftctl.client.etcd.naming import initial_cluster_of
@@ -38,12 +38,8 @@ BUMP: Final = 1_000_000_000
 """The revision bump that etcd's documentation advises. It covers more than a week of 1500 writes a second."""
 _LOG_BYTES: Final = 64_000_000
 """The size of one file of etcd's log. etcd preallocates each file, and a running member keeps a second file ready."""
-_LOCK_UNKNOWN: Final = Finding(
-    rule="no-lock",
-    verdict=Verdict.WARN,
-    measured="no member answers, so the lock cannot be read",
-    threshold="no other run is in progress",
-    overridable=True,
+_LOCK_UNKNOWN: Final = warning(
+    "no-lock", "no member answers, so the lock cannot be read", "no other run is in progress", overridable=True
 )
 
 
@@ -148,7 +144,7 @@ def listening(members: Mapping[int, Member]) -> dict[int, str]:
 
 def restores(cluster: str) -> list[RunFile]:
     """Return the restores of a cluster in the journals of this machine, the latest first."""
-    return [run for run in read_runs() if (run.began.get("command"), run.began.get("cluster")) == (NAME, cluster)]
+    return [run for run in read_runs() if (run.began.command, run.began.cluster) == (NAME, cluster)]
 
 
 def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -158,7 +154,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     running, earlier = listening(params.members), restores(cluster)
     present = highest_revision(observed)
     # Earlier restores count, so that restoring the same file twice gives a higher revision.
-    given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]
+    given = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
     known = max(present, session.etcd.identity.known.revision)
     highest = max(known, file.revision if file else 0, *given)
     size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)

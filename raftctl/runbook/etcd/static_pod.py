@@ -2,6 +2,16 @@
 
 The script `kubeadm.sh` moves the files, and raftctl reads and edits the manifest. raftctl runs the script for
 the member of this machine, and prints the script's commands for the other members.
+
+raftctl reads the manifest as YAML. It finds etcd's options in `command`, in `args` and in `ETCD_*`
+variables. An option may be quoted, and its name and value may be one word or two. Only a rebuild
+changes the manifest. raftctl then sets `--initial-cluster` and `--initial-cluster-state`, keeps the
+comments, and reads the result back. Without that manifest on its standard input, `start` refuses a
+member that has no data.
+
+If raftctl does not pass the data directories to the script, `kubeadm.sh` looks them up itself, but it
+understands only the layout that kubeadm writes. If the script and raftctl find different directories,
+raftctl refuses to wipe or load.
 """
 
 from __future__ import annotations

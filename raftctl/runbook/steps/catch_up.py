@@ -78,19 +78,17 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     watch = Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
-        while True:
-            observed = run.client.observe(full_timeout_for=[target])
-            replication = observed.replication(target)
-            if _is_done(observed, target, until):
-                bar.finish()
-                return watch.result(replication, until)
+        while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
             _check_incarnation(observed, target, incarnation)
+            replication = observed.replication(target)
             if replication is not None and replication.state == Flow.REVERTED and not replication.revert_armed:
                 _allow_again(run, observed, target, watch)
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)
             _check_time(watch, observed, target, timeout_s)
             again()
+        bar.finish()
+        return watch.result(observed.replication(target), until)
 
 
 def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
@@ -123,7 +121,7 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
     status = observed.status(target)
     if status is not None and status.fatal is not None:
         raise CtlError(
-            "needs_attention", f"node {target} failed: {status.fatal}", hint="check its log, fix the cause, and restart it"
+            "needs_attention", f"node {target} failed: {status.fatal}", hint=Advice("to find the fix", Command("doctor"))
         )
     if status is not None and status.incarnation != incarnation:
         message = f"node {target} came back with another data directory, so its vote is lost"

@@ -14,12 +14,13 @@ from typing import Final
 
 import msgspec
 
-from raftctl.advice import Advice, see
+from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
+from raftctl.advice import Advice, Command, Labelled, see
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
-from raftctl.runbook.steps.goal import LEADER_CHANGED
+from raftctl.runbook.steps.goal import LEADER_CHANGED, retry_on_leader_change
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 
 DIGEST_WAIT_S: Final = 45.0
@@ -37,6 +38,9 @@ MARKS_MAX: Final = 5
 class Proof(msgspec.Struct, frozen=True):
     """Two state machines had this digest at this applied index. `compared_with` is the leader, or
     another voter if the node itself leads.
+
+    If `equal` is false, nothing is proved and only `compared_with` had this digest: the bytes of an
+    application's own snapshots differed, which they may do for equal states.
     """
 
     index: int
@@ -44,20 +48,31 @@ class Proof(msgspec.Struct, frozen=True):
     algorithm: str
     leader: int
     compared_with: int | None = None
+    equal: bool = True
 
     def __str__(self) -> str:
+        if not self.equal:
+            return f"not proved: the snapshots differ at entry {self.index}"
         return f"equal at entry {self.index}: {self.algorithm} {self.digest[:16]}…"
+
+
+NO_PROOF: Final = Labelled("  proof:     ", Advice(f"none, because the snapshots differ; {ENCODING_CAUSE}", SUPPLY_DIGEST))
+"""What a receipt shows in place of a proof that is not `equal`."""
 
 
 def prove_equal(run: Run, target: int) -> Proof:
     """Compare the target's state machine with the leader's, or with another voter's if the target leads.
 
+    A run that was resumed trusts nothing from before: the target reads its log and its data again.
+
     Raises:
-        CtlError: `digest_mismatch` if the data differs; `needs_attention` if no digest could be obtained.
+        CtlError: `digest_mismatch` if the data differs, or the log is damaged; `needs_attention` if no digest could be obtained.
     """
+    if run.inherited_steps:
+        _check_log(run, target)
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     for attempt in range(MARKS_MAX + 1):
-        proof = _compare(run, target) if attempt else _compare_installed(run, target)
+        proof = _compare(run, target) if attempt or run.inherited_steps else _compare_installed(run, target)
         if proof is not None:
             return proof
         if attempt:
@@ -66,6 +81,15 @@ def prove_equal(run: Run, target: int) -> Proof:
         f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
     )
     raise CtlError("needs_attention", message)
+
+
+def _check_log(run: Run, target: int) -> None:
+    problems = retry_on_leader_change(run, lambda: run.session.engine.check_log(target, wait_s=2 * DIGEST_WAIT_S))
+    if problems is None:
+        run.output.warn(f"node {target} runs a version that cannot check its log, so only its data is compared")
+    elif problems:
+        hint = Advice("rebuild the node", Command("rejoin-node", target))
+        raise CtlError("digest_mismatch", f"the log of node {target} is damaged: {problems[0]}", hint=hint)
 
 
 def _compare_installed(run: Run, target: int) -> Proof | None:
@@ -77,7 +101,7 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
     if leader is None or leader.node_id == target:
         return None
     try:
-        found = _digests_at(run, [leader.node_id, target], status.snapshot.index)
+        found = digests_at(run, [leader.node_id, target], status.snapshot.index)
     except CtlError as error:
         if error.code == "lock_lost":
             raise
@@ -92,7 +116,7 @@ def _compare(run: Run, target: int) -> Proof | None:
         mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
         leader = mark.log_id.node_id
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
-        found = _digests_at(run, [other, target], mark.log_id.index)
+        found = digests_at(run, [other, target], mark.log_id.index)
     except CtlError as error:
         if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
             raise
@@ -105,9 +129,11 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     """Return the proof of two digests at one entry.
 
     Raises:
-        CtlError: `digest_mismatch` if the digests differ.
+        CtlError: `digest_mismatch` if the digests prove that the data differs.
     """
     ours, theirs = found[other], found[target]
+    if hashes_own_snapshot(ours.program) or hashes_own_snapshot(theirs.program):
+        return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=ours.digest == theirs.digest)
     if ours.digest != theirs.digest and not ours.is_comparable(theirs):
         message = f"node {target} has caught up, but its data cannot be compared, as node {other} runs a different program"
         raise CtlError("needs_attention", message, hint="resume the run once both run the same version of the application")
@@ -129,7 +155,7 @@ def _furthest_voter(observed: Observation, target: int) -> int:
     return max(voters, key=lambda status: index_of(status.applied)).node_id
 
 
-def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
+def digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
     """Return the digest of each node at a marker entry. The nodes compute their digests in parallel.
 
     Raises:
@@ -153,8 +179,9 @@ def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply
         observed = run.client.observe(full_timeout_for=late)
         for node in late:
             status = observed.status(node)
-            if status is not None and index_of(status.applied) < index and not observed.has_caught_up(node, math.inf):
-                raise CtlError("digest_not_available", f"node {node} does not receive entry {index}")
+            is_behind = status is not None and index_of(status.applied) < index
+            if status is not None and is_behind and (status.is_damaged or not observed.has_caught_up(node, math.inf)):
+                raise CtlError("digest_not_available", f"node {node} does not reach entry {index}")
         first = next(iter(late.values()))
         run.note(f"{first.message}; still waiting")
         if not again():

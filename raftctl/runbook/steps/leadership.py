@@ -58,11 +58,8 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
     def transfer(observed: Observation) -> None:
         nonlocal has_led
         leader = leader_of(observed)
-        heirs = [
-            node_id
-            for node_id, progress in (leader.replication or {}).items()
-            if node_id in observed.membership.voters and progress.state == Flow.REPLICATE
-        ]
+        voters = observed.membership.voters
+        heirs = [node for node, one in observed.targets.items() if node in voters and one.state == Flow.REPLICATE]
         if not heirs and observed.up_without(target):
             return  # a new leader has not heard from the other voters yet
         if not heirs:
@@ -132,15 +129,15 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     return barrier
 
 
+def grant_revert(run: Run, leader: NodeStatus, target: int) -> None:
+    """Make this leader, in this term, grant the target the permission to rejoin with less data."""
+    expect = Expect(term=leader.term, leader=leader.node_id)
+    run.session.engine.allow_next_revert(target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+
+
 def allow_revert(run: Run, target: int) -> None:
-    """Grant the target the permission to rejoin with less data, through the present leader."""
-
-    def attempt() -> None:
-        leader = leader_without(run.client.observe(), target)
-        expect = Expect(term=leader.term, leader=leader.node_id)
-        run.session.engine.allow_next_revert(target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-
-    retry_on_leader_change(run, attempt)
+    """Grant that permission through the present leader."""
+    retry_on_leader_change(run, lambda: grant_revert(run, leader_without(run.client.observe(), target), target))
 
 
 def clean_up(target: int) -> Step:

@@ -4,9 +4,11 @@ is healthy again.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from raftctl.advice import Advice, Command
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -40,9 +42,9 @@ def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None)
     ]
 
 
-def preflight(rules: Rules) -> Step:
+def preflight(rules: Rules, do: Callable[[Run], str] = lambda _run: "all checks passed") -> Step:
     """Return the step that checks the rules of the plan again: time has passed at the prompt."""
-    return Step(name="preflight", title="Repeat the checks", rules=rules, do=lambda _run: "all checks passed")
+    return Step(name="preflight", title="Repeat the checks", rules=rules, do=do)
 
 
 def target_member(observed: Observation, node: int) -> Finding:
@@ -84,16 +86,15 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
         return ["no node leads"]
     found = []
     for node in observed.membership.members:
-        if node == but or observed.leads(node):
+        if node == but:
             continue
-        status, replication = observed.status(node), observed.replication(node)
+        status = observed.status(node)
         if status is None or node in observed.down:
-            found.append(f"node {node} is down")
+            found.append(f"node {node} {observed.absence(node)}")
         elif status.recovering is not None:
             found.append(f"node {node} is recovering up to {status.recovering.until}")
-        elif not observed.has_caught_up(node, LAG_SMALL):
-            text = replication.condition if replication is not None else "not replicated to"
-            found.append(f"node {node} is {text}")
+        elif behind := observed.why_behind(node, CAUGHT_UP_LAG if observed.is_etcd else LAG_SMALL):
+            found.append(behind)
     return found
 
 
@@ -109,11 +110,8 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
         CtlError: `not_observed` if the cluster is not healthy in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
-    while True:
-        observed = run.client.observe(full_timeout_for=ALL_NODES)
-        lacking = not_healthy(observed)
-        if not lacking:
-            return observed
+    while lacking := not_healthy(observed := run.client.observe(full_timeout_for=ALL_NODES)):
         if not again():
             message = f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}"
             raise CtlError("not_observed", message, hint=Advice("to see the problems and their fixes", Command("doctor")))
+    return observed

@@ -40,6 +40,7 @@ from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
 from raftctl.runbook.framework import Run, point_of_no_return
 from raftctl.runbook.state import State
 from raftctl.runbook.steps.goal import retry_on_leader_change
+from raftctl.text import printable
 
 _RETIRED: Final = re.compile(r"retired-[0-9TZ-]+")
 
@@ -174,6 +175,21 @@ def recovers(status: NodeStatus, order: WipeOrder) -> bool:
     return status.recovering is not None and status.recovering.until == order.recover_until
 
 
+def discard_retired(run: Run, target: int) -> None:
+    """Delete the retired data of a node, except data that may be the only copy of a write to an earlier cluster."""
+    listing = run.session.engine.retired([target])[target]
+    if isinstance(listing, CtlError):
+        raise listing
+    for one in listing.items:
+        try:
+            reply = run.session.engine.remove_retired(target, cluster=run.state.cluster, retired=one.name, discard=True)
+            run.note(printable(reply.detail))
+        except CtlError as error:
+            if error.code != "would_lose":
+                raise
+            run.note(error.message)
+
+
 # -- undo ------------------------------------------------------------------------------------------
 
 
@@ -236,7 +252,7 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
             run.note(error.message)
     if not state.retired_to:
         if is_down:
-            driver.start()
+            start_for_undo(run, target, driver.start)
         if not is_seen(run, state, target):
             return False
         state.ran_wiped |= is_down
@@ -246,6 +262,20 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
             run.save()
             driver.stop()
     run.save()
+    return True
+
+
+def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
+    """Start the node, and return whether its engine runs. With damaged data, only its process may start."""
+    if (status := status_if_up(run.client, target)) is not None and status.cannot_start:
+        return False  # a person has started it already
+    try:
+        start()
+    except CtlError as error:
+        status = None if error.code == "lock_lost" else status_if_up(run.client, target)
+        if status is None or not status.cannot_start:
+            raise
+        return False
     return True
 
 

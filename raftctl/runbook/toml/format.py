@@ -12,6 +12,7 @@ import re
 import shlex
 import string
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -19,11 +20,12 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, Command, Hint, see
+from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.config.reading import decoded, parse_toml, read_bytes
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.text import are
 
@@ -92,6 +94,11 @@ class RunbookFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     steps: Annotated[list[StepEntry], Meta(min_length=1)]
 
 
+def _invalid(where: str, problem: str, hint: Hint = "") -> CtlError:
+    """Return the error for a mistake at a place in a runbook."""
+    return CtlError("config", f"{where}: {problem}", hint=hint)
+
+
 def read_text(path: Path) -> str:
     """Return the text of a runbook.
 
@@ -124,18 +131,12 @@ def parse(text: str, where: str) -> RunbookFile:
     try:
         file = msgspec.convert(document, RunbookFile)
     except msgspec.ValidationError as error:
-        raise CtlError(
-            "config", f"{where}{_line_of(text, str(error))}: {_in_file_terms(str(error))}", hint=_hint(str(error))
-        ) from error
+        raise _invalid(where + _line_of(text, str(error)), _in_file_terms(str(error)), _hint(str(error))) from error
     if _NAME.fullmatch(file.name) is None:
-        raise CtlError(
-            "config",
-            f"{where}: name = {file.name!r} is not valid",
-            hint="use letters, digits, - and _, and begin with a letter",
-        )
+        raise _invalid(where, f"name = {file.name!r} is not valid", "use letters, digits, - and _, and begin with a letter")
     for name in file.parameters:
         if _NAME.fullmatch(name) is None or name in BUILT_IN:
-            raise CtlError("config", f"{where}: parameters.{name} is not a valid parameter name")
+            raise _invalid(where, f"parameters.{name} is not a valid parameter name")
     for number, step in enumerate(file.steps, start=1):
         _check(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, where, number))
     return file
@@ -219,39 +220,34 @@ def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> Non
     if step.upto is not None and "{" not in str(step.upto):
         entry_of(step, {}, place("upto"))
     for item in step.nodes if isinstance(step.nodes, list) else [step.nodes]:
-        if isinstance(item, str) and item not in GROUPS and "{" not in item and not item.isdecimal():
-            raise CtlError(
-                "config",
-                f"{place('nodes')}: nodes = {item!r} is not valid",
-                hint=f"valid values: {', '.join(GROUPS)}, or a list of ids",
-            )
+        # A plain word is more likely a misspelled group than a host.
+        if isinstance(item, str) and item not in GROUPS and not item.isdecimal() and not {*item} & {*"{.:"}:
+            hint = f"valid values: {', '.join(GROUPS)}, or a list of ids or addresses"
+            raise _invalid(place("nodes"), f"nodes = {item!r} is not valid", hint)
 
 
 def _check_keys(step: StepEntry, where: str) -> None:
     words = ACTIONS.get(step.do)
     if words is None:
-        raise CtlError("config", f"{where}: unknown action {step.do!r}", hint=f"known actions: {', '.join(ACTIONS)}")
+        raise _invalid(where, f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
     needs, may = words[0], words[1] | {"time-limit"}
     present = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
     missing, surplus = sorted(needs - present), sorted(present - needs - may)
     if missing:
-        raise CtlError("config", f"{where}: {step.do} needs {', '.join(missing)}")
+        raise _invalid(where, f"{step.do} needs {', '.join(missing)}")
     if surplus:
         allowed = ", ".join(sorted(needs | may)) or "nothing"
-        raise CtlError("config", f"{where}: {step.do} does not accept {', '.join(surplus)}", hint=f"it accepts: {allowed}")
+        raise _invalid(where, f"{step.do} does not accept {', '.join(surplus)}", f"it accepts: {allowed}")
 
 
 def _check_until(step: StepEntry, where: str) -> None:
     if step.until is not None and step.until not in UNTIL:
-        raise CtlError("config", f"{where}: until = {step.until!r} is not valid", hint=f"valid values: {', '.join(UNTIL)}")
+        raise _invalid(where, f"until = {step.until!r} is not valid", f"valid values: {', '.join(UNTIL)}")
     if step.do == "wait" and step.until in {"up", "down"}:
-        raise CtlError(
-            "config",
-            f'{where}: a wait step applies to the whole cluster, so until = "{step.until}" is not valid',
-            hint="use until = healthy or leader",
-        )
+        problem = f'a wait step applies to the whole cluster, so until = "{step.until}" is not valid'
+        raise _invalid(where, problem, "use until = healthy or leader")
     if step.nodes is None and step.until in {"up", "down"}:
-        raise CtlError("config", f"{where}: until = {step.until!r} needs nodes", hint="for example: nodes = [3]")
+        raise _invalid(where, f"until = {step.until!r} needs nodes", "for example: nodes = [3]")
 
 
 def _check_template(value: Any, names: set[str], where: str, *, is_command: bool) -> None:
@@ -266,7 +262,7 @@ def _check_template(value: Any, names: set[str], where: str, *, is_command: bool
                 for _, name, spec, conversion in string.Formatter().parse(word):
                     if name is not None and (name not in names or spec or conversion):
                         known = ", ".join(f"{{{known}}}" for known in sorted(names))
-                        raise CtlError("config", f"{where}: unknown parameter {{{name}}}", hint=f"known parameters: {known}")
+                        raise _invalid(where, f"unknown parameter {{{name}}}", f"known parameters: {known}")
         except ValueError as error:
             raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
         if is_command and not words:
@@ -293,21 +289,13 @@ def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, 
         name, equals, value = text.partition("=")
         if not equals or name not in values:
             known = ", ".join(values) or "none"
-            raise CtlError(
-                "usage",
-                f"--set {text}: {where} has no such parameter",
-                hint=f"write NAME=VALUE; the parameters are: {known}",
-            )
+            raise usage(f"--set {text}: {where} has no such parameter", f"write NAME=VALUE; the parameters are: {known}")
         values[name] = value
     missing = [name for name, value in values.items() if value is None]
     if missing:
         abouts = "; ".join(f"{name}: {file.parameters[name].about or 'no description'}" for name in missing)
-        raise CtlError("usage", f"{where} needs --set {missing[0]}=…", hint=abouts)
+        raise usage(f"{where} needs --set {missing[0]}=…", abouts)
     return {name: value for name, value in values.items() if value is not None}
-
-
-def filled(template: str, values: Mapping[str, object]) -> str:
-    return template.format_map(values)
 
 
 def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
@@ -316,10 +304,10 @@ def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
     Raises:
         CtlError: `config` if `upto` is not the index of a log entry.
     """
-    text = filled(str(step.upto), values).strip()
+    text = str(step.upto).format_map(values).strip()
     if not text.isdecimal() or int(text) < 1:
         hint = Advice("write the index of the last entry to delete, as in upto = 1200", see("status"))
-        raise CtlError("config", f"{where}: upto = {text!r} is not the index of a log entry", hint=hint)
+        raise _invalid(where, f"upto = {text!r} is not the index of a log entry", hint)
     return int(text)
 
 
@@ -331,7 +319,7 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
     """
     membership = observed.membership
     members = {*membership.members}
-    leader = observed.leader.node_id if observed.leader is not None else None
+    leader = observed.leader_id
     groups: dict[str, set[int]] = {
         "all": members,
         "voters": {*membership.voters},
@@ -342,15 +330,12 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
     found: set[int] = set()
     listed = step.nodes if isinstance(step.nodes, list) else [] if step.nodes is None else [step.nodes]
     for item in listed:
-        text = filled(item, values) if isinstance(item, str) else str(item)
-        if text in groups:
-            found |= groups[text]
-        elif text.isdecimal() and int(text) in members:
-            found.add(int(text))
-        else:
-            raise CtlError(
-                "config",
-                f"{where}: {text!r} is not a member",
-                hint=f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}",
-            )
+        text = item.format_map(values) if isinstance(item, str) else str(item)
+        named = None
+        with suppress(CtlError):
+            named = groups[text] if text in groups else {parse_node(text, lambda: observed)} & members or None
+        if named is None:
+            hint = f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}"
+            raise _invalid(where, f"{text!r} is not a member", hint)
+        found |= named
     return sorted(found, key=lambda node: (node == leader, node))

@@ -18,7 +18,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
 from raftctl.advice import Command, Placeholder
-from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal
+from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
@@ -35,17 +35,13 @@ from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
-from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
+from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, nodes_of, parse, place_of
 from raftctl.session import Session
 from raftctl.text import counted, human_seconds, node_list
 
 _TIMEOUT_S: Final = 120.0
-_TIER: Final[Mapping[str, Tier]] = {
-    "heartbeat": Tier.MILD,
-    "snapshot": Tier.MILD,
-    "wait": Tier.MILD,
-}
-"""The tier of each action that is not moderate."""
+_MILD: Final = frozenset({"heartbeat", "snapshot", "wait"})
+"""The actions that need no confirmation. All others are moderate."""
 
 
 class FileParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,7 +108,6 @@ class FileRunbook(Runbook):
         ]
         for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
             self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
-        tiers = [_TIER.get(step.do, Tier.MODERATE) for step in self._file.steps]
         return Plan(
             cluster=observed.cluster,
             what=f"run {self._file.name} on cluster {observed.cluster}",
@@ -123,7 +118,7 @@ class FileRunbook(Runbook):
                 no_lock(observed, NO_NODE, lock_holder),
             ],
             steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
-            tier=Tier.MODERATE if Tier.MODERATE in tiers else Tier.MILD,
+            tier=Tier.MILD if all(step.do in _MILD for step in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
                 file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
@@ -158,11 +153,9 @@ class FileRunbook(Runbook):
                     raise CtlError("config", f"{place('driver')}: {error.message}", hint=error.hint) from error
 
     def _driver(self, step: StepEntry, node: int) -> str:
-        return (
-            filled(step.driver, {**self.params.values, "node": node})
-            if step.driver
-            else self.params.drivers.get(node, "http")
-        )
+        if step.driver:
+            return step.driver.format_map({**self.params.values, "node": node})
+        return self.params.drivers.get(node, "http")
 
     def _values(self, cluster: str) -> dict[str, object]:
         return {"cluster": cluster, "node": "{node}", **self.params.values}
@@ -173,13 +166,13 @@ class FileRunbook(Runbook):
         match step.do:
             case "command":
                 back = "" if step.undo else " (cannot be rolled back)"
-                return f"{label}run {filled(step.run or '', values)}{on}{back}"
+                return f"{label}run {(step.run or '').format_map(values)}{on}{back}"
             case "manual":
-                return f"{label}ask a person: {filled(step.say or '', values)}{on}, and wait until {_goal(step)}"
+                return f"{label}ask a person: {(step.say or '').format_map(values)}{on}, and wait until {_goal(step)}"
             case "wait":
                 return f"{label}wait until {_goal(step)}"
             case _:
-                upto = f" up to {filled(str(step.upto), values)}" if step.upto is not None else ""
+                upto = f" up to {str(step.upto).format_map(values)}" if step.upto is not None else ""
                 return f"{label}{step.do}{upto}{on}"
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
@@ -225,7 +218,7 @@ class FileRunbook(Runbook):
 
     def commands(self, cluster: str) -> list[str]:
         values = self._values(cluster)
-        return [filled(template, values) for step in self._file.steps for template in (step.run, step.undo) if template]
+        return [template.format_map(values) for step in self._file.steps for template in (step.run, step.undo) if template]
 
     # -- doing -------------------------------------------------------------------------------------
 
@@ -251,9 +244,7 @@ class FileRunbook(Runbook):
 
         def send() -> Action:
             action = self._action(run, entry, node, number)
-            error = refusal(action.findings, action.what)
-            if error is not None:
-                raise error
+            enforce(action.findings, action.what)
             action.send()
             return action
 
@@ -293,16 +284,12 @@ class FileRunbook(Runbook):
     def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> str:
         values = {**self._values(self.state.cluster), "node": "" if node is None else node}
         where = f"step {entry.name or entry.do}"
-
-        def report(line: str) -> None:
-            run.output.note(f"      | {line}")
-
-        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, report)
+        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, run.quote)
         return "exit status 0"
 
     def _manual(self, run: Run, entry: StepEntry, node: int | None) -> str:
         values = {**self._values(self.state.cluster), "node": "" if node is None else node}
-        instruction = filled(entry.say or "", values)
+        instruction = (entry.say or "").format_map(values)
         limit_s = self._limit_s(entry)
 
         def is_seen() -> bool:

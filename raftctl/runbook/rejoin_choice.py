@@ -1,0 +1,179 @@
+"""Chooses the procedure of `rejoin-node` from the state of the node.
+
+    the node has its vote, and healthy or damaged data    `Rejoin`
+    its directory is empty, or is an older copy           `RejoinBlank`
+    its process is down, and its driver can start it      start it, and then choose
+
+An unfinished run keeps its procedure, because its own steps change how the node looks: an admitted node is no
+longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure
+has its own rules, which refuse a node that has changed since the choice.
+
+An earlier run answers for the command only if the node can still read its whole log and all its data.
+Source: docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Advice, Command, EngineCommand
+from raftctl.checks.findings import LockHolder
+from raftctl.checks.recovery_advice import has_lost_vote
+from raftctl.checks.rejoin_rules import rules_to_start
+from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Flow
+from raftctl.deadline import poll
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier, is_interactive
+from raftctl.runbook import runner
+from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
+from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_up
+from raftctl.runbook.drivers.selection import driver_of
+from raftctl.runbook.framework import Plan, Run
+from raftctl.runbook.journal import RunFile, has_journal
+from raftctl.runbook.lock import NoLock
+from raftctl.runbook.past_runs import not_taken_over
+from raftctl.runbook.registry import runbook_of
+from raftctl.runbook.steps.source_check import SOURCE_AGREES
+from raftctl.runbook.takeover import visible_lock
+from raftctl.session import Session
+from raftctl.text import printable
+
+_READ_S: Final = 600.0
+"""The time for a node to read its log or its data, which is the longest wait that a node accepts."""
+
+
+def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
+    """Rebuild a node by the procedure that its state needs. `starter` is the driver for a process that is down."""
+    node, observed = params.node, session.seen or session.observe()
+    session.check_name(observed.cluster or session.settings.context_name or "")
+    is_fenced = (replication := observed.replication(node)) is not None and replication.state == Flow.REVERTED
+    if observed.status(node) is None and (starter != "http" or is_fenced) and not session.deadline.is_over:
+        # The choice depends on this node, which may only be slow, or may have led until a moment ago.
+        observed = session.observe_with_leader(full_timeout_for=[node])
+    keeping, blank = Rejoin(replace(params, blank=False)), RejoinBlank(replace(params, blank=True), is_asked=params.blank)
+    dead = runner.dead_runs(session, blank if params.blank else keeping)
+    goal, progress = _unfinished(session, observed, keeping.goals, not_taken_over(dead.files, dead.past))
+    is_stopped_by_run = params.driver != "http" and "stop" in progress.begun and "start" not in progress.done
+    if starter != "http" and _is_down(observed, node) and not (params.blank or progress.undoing or is_stopped_by_run):
+        first = _StartFirst(replace(params, driver=starter))
+        if runner.approve(session, first, dead.files) is None:
+            return
+        observed = first.start_process(session, observed.cluster)
+    if (goal or dead.files or params.blank) and not progress.undoing:
+        keeping.doubt = blank.doubt = printable(_doubt(session, observed, params, progress))
+    is_blank = params.blank or _needs_admission(observed, node, progress, was_blank=goal == blank.goal and not blank.doubt)
+    runner.start(session, blank if is_blank else keeping, dead._replace(observed=observed))
+
+
+def _unfinished(
+    session: Session, observed: Observation, goals: Collection[str], left: Sequence[RunFile]
+) -> tuple[str, RunProgress]:
+    """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none."""
+    held = visible_lock(session, observed)
+    stage = None if held is None or has_journal(held.holder.run) else held.holder.stage
+    if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
+        return stage.goal, stage.progress
+    return (runbook_of(left[0].began).goal, left[0].progress) if left else ("", RunProgress())
+
+
+def _doubt(session: Session, observed: Observation, params: RejoinParams, progress: RunProgress) -> str:
+    """Return why an earlier rebuild of the node cannot be trusted, or an empty string. The check only reads.
+
+    A node that is still being rebuilt is not checked here, but at the end of its run.
+    """
+    node, status = params.node, observed.status(params.node)
+    if status is None or (status.recovering is not None and not status.cannot_start):
+        return ""
+    if status.is_damaged or status.cannot_start or (status.stopped and {"start", "admit"} & {*progress.done}):
+        return "the node has failed since"
+    if not observed.is_up(node):
+        return ""
+    try:
+        problems = session.engine.check_log(node, wait_s=_READ_S)
+    except CtlError as error:
+        problems = [error.message]
+    if problems or (problems is None and not params.blank):  # `--blank` never wipes, so it cannot start anew
+        return f"its log fails a check: {problems[0]}" if problems else "its version cannot check its log"
+    digest = session.client.digests([node], None, wait_s=_READ_S)[node]
+    return f"its data fails a check: {digest.message}" if isinstance(digest, CtlError) else ""
+
+
+def _is_down(observed: Observation, node: int) -> bool:
+    """Return whether nothing answers at the node's endpoint, and the leader does not hear from the node either."""
+    report = observed.report(node)
+    is_silent = report is not None and report.error is not None and report.error.code == "unreachable"
+    return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
+
+
+def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, was_blank: bool) -> bool:
+    """Return whether `RejoinBlank` applies. `progress` and `was_blank` describe the unfinished run, if there is one."""
+    status = observed.status(node)
+    if status is None or (progress.undoing and was_blank):
+        return was_blank
+    is_of_run = status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
+    if is_of_run and (was_blank or progress.undoing or status.recovering is not None):
+        return was_blank
+    return has_lost_vote(observed, node)
+
+
+class _StartFirst(Rejoin):
+    """The plan for a node that is down. Only a running node can tell what its directory holds.
+
+    The start needs no journal: it is safe to repeat, and is never rolled back.
+    """
+
+    def inherit(self, _session: Session, _observed: Observation, _progress: RunProgress) -> None:
+        """Continue no run, because the procedure that follows does that."""
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        node = self._target
+        return Plan(
+            cluster=observed.cluster,
+            what=f"start node {node} of cluster {observed.cluster} in order to rejoin it",
+            findings=[*rules_to_start(observed, node, lock_holder), SOURCE_AGREES],
+            node=node,
+            state=self.state_type(cluster=observed.cluster),
+            # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
+            tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,
+            steps=[
+                f"start the process of node {node} ({self.params.driver}), and leave it running whatever follows",
+                "plan the rebuild: wipe the node if it has its vote, or else admit it with a new incarnation",
+            ],
+        )
+
+    def _driver(self, run: Run) -> Driver:
+        """Return a driver that need not be able to wipe. A dry run checks it."""
+        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s)
+
+    def start_process(self, session: Session, cluster: str) -> Observation:
+        """Start the node, and return the first poll that shows whether the leader accepts its directory.
+
+        Raises:
+            CtlError: `refused` if the node does not start.
+        """
+        node, run = self._target, Run(session, self, None, NoLock(session.client, "", self.name), RunProgress())
+        driver = driver_of(run, node, self.params.driver, cluster, self.params.timeout_s)
+        session.changes.has_changed = True
+        with session.deadline.paused():
+            try:
+                driver.start()
+            except CtlError as error:
+                if status_if_up(session.client, node) is None:  # a process with a stopped engine can be rebuilt
+                    stopped = run.site_of(node).fit(EngineCommand("serve", stopped=True, config="node.toml"))
+                    hint = Advice(error.hint, "if its log is damaged, start it with", stopped)
+                    hint = Advice(hint, "then", Command("rejoin-node", node, driver="http"))
+                    message = f"node {node} cannot be rebuilt, because it does not start: {error.message}"
+                    raise CtlError("refused", message, hint=hint, rule_ids=["identity"]) from error
+            again = poll(START_STOP_S, every_s=0.1)
+            while True:
+                observed = session.observe(full_timeout_for=[node])
+                is_accepted = observed.is_up(node) and observed.has_caught_up(node, math.inf)
+                if is_accepted or not observed.runs(node) or has_lost_vote(observed, node) or not again():
+                    return observed

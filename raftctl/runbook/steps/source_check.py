@@ -1,0 +1,121 @@
+"""Compares the leader with other voters before a rebuild copies the leader's data.
+
+The problem: a disk can lose a write without breaking a checksum, and no alarm shows that until the next
+scrub. A node that is rebuilt from such a leader equals its source. The two then outvote the last good copy.
+
+So the leader needs a *witness*: another voter without known damage that has the same digest now. The node
+that will be rebuilt may be that witness. A comparison counts only in the process that made it, and only for
+the nodes that agreed. So it is repeated after a resume, and under a leader that was not among those nodes.
+
+Only `_digests` is specific to raft_engine.
+Source: docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from raft_engine.common.programs import hashes_own_snapshot
+from raftctl.actions.digest_comparison import outvoted
+from raftctl.advice import Advice, Command, N
+from raftctl.checks.findings import Finding, Verdict, enforce
+from raftctl.cluster.majority import majority
+from raftctl.cluster.models import DigestReply
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Run
+from raftctl.runbook.state import SourceCheck
+from raftctl.runbook.steps.digest_proof import digests_at
+from raftctl.runbook.steps.goal import LEADER_CHANGED, leader_of, retry_on_leader_change
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
+from raftctl.text import node_list
+
+SOURCE_AGREES: Final = Finding(
+    rule="source-agrees",
+    verdict=Verdict.STEP,
+    measured="the data is compared when the run begins",
+    threshold="another voter confirms the leader's data",
+    overridable=True,
+)
+"""The rule as a plan shows it. A plan compares nothing, because any time may pass at its prompt."""
+_HINT: Final = Advice(
+    "to see which nodes agree",
+    Command("verify digest"),
+    "let a node with the right data lead",
+    Command("trigger transfer-leader", to=N),
+    "then repeat the rebuild; if no other voter can confirm that data, add --override source-agrees",
+)
+
+
+def check_source(run: Run, target: int) -> str:
+    """Check the rule `source-agrees`, and return a summary. Call it before each step that gives up data
+    of `target`, or lets the leader send data to it.
+
+    Raises:
+        CtlError: `refused` if the leader's data differs, or a witness could not be compared.
+    """
+    begun, observed = time.monotonic(), run.client.observe()
+    if not run.sources or (observed.leader is not None and observed.leader.node_id not in run.sources):
+        try:
+            found, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
+        except CtlError as error:
+            if error.code in {"lock_lost", *LEADER_CHANGED}:
+                raise
+            found, equal = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), []
+        (found,) = run.overridden([found])
+        enforce([found], f"copy unconfirmed data to node {target}")
+        if found.verdict is not Verdict.OK and str(found) not in run.output.warnings:
+            run.output.warn(str(found))
+        run.sources = observed.membership.voters if found.verdict is Verdict.OVERRIDDEN else equal
+        run.state.source_check = SourceCheck(found.verdict, found.measured, round(time.monotonic() - begun, 3))
+    assert run.state.source_check is not None
+    return run.state.source_check.measured
+
+
+def source_agrees(source: int, digests: dict[int, DigestReply]) -> tuple[Finding, list[int]]:
+    """Judge the digests of undamaged voters at one position. Return the rule, and the nodes that equal `source`."""
+    equal = sorted(node for node, reply in digests.items() if reply.digest == digests[source].digest)
+    if source in outvoted(digests):
+        measured = f"the data of the leader, node {source}, differs from that of {node_list(sorted({*digests} - {*equal}))}"
+        if not any(hashes_own_snapshot(reply.program) for reply in digests.values()):
+            return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=_HINT), equal
+        verdict, measured = Verdict.WARN, f"{measured}, but the application may encode equal states differently"
+    elif len(equal) > 1:
+        verdict, measured = Verdict.OK, f"{node_list(equal)} have the same data"
+    else:
+        verdict, measured = Verdict.WARN, "no other undamaged voter can be compared with the leader"
+    return replace(SOURCE_AGREES, verdict=verdict, measured=measured), equal
+
+
+def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
+    observed = run.client.observe(full_timeout_for=ALL_NODES)
+    up = [node for node in observed.membership.voters if observed.is_up(node)]
+    intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
+    if len(intact) < 2 or not observed.quorum.reached:
+        return source_agrees(0, {})
+    source = leader_of(observed).node_id
+    return source_agrees(
+        source, _digests(run, observed, source, sorted({*intact} - {source}, key=lambda node: node == target))
+    )
+
+
+def _digests(run: Run, observed: Observation, source: int, witnesses: list[int]) -> dict[int, DigestReply]:
+    """Return digests at a new entry. All nodes compute at once, but no node is awaited once a majority agrees."""
+    index = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S).log_id.index
+    found: dict[int, DigestReply] = {}
+    for node in (source, *witnesses):
+        try:
+            found |= digests_at(run, [node], index)
+        except CtlError as error:
+            if error.code not in {"storage_failed", "fatal", "raft_stopped"}:
+                raise
+            if node == source:  # it hands over leadership
+                raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
+        if sum(reply.digest == found[source].digest for reply in found.values()) >= majority(
+            len(observed.membership.voters)
+        ):
+            break
+    return found
