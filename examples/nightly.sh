@@ -19,10 +19,6 @@ ctl() {
     done
 }
 
-refused_by() {
-    jq -se --arg rule "$1" 'any(.code == "refused" and (.rule_ids | index($rule)))' "$work/error" >/dev/null
-}
-
 fail() {
     cat "$work/result" "$work/error" >&2
     exit "$status"
@@ -34,10 +30,5 @@ if [ -n "$node" ]; then
     jq -r '.data | "node \(.node): rebuilt, and equal to the leader at entry \(.proof.index)"' "$work/result"
 fi
 
-if ! ctl purge-log --upto snapshot --all --yes; then
-    refused_by snapshot-covers || fail
-    echo "A node has no snapshot yet; taking one."
-    ctl trigger snapshot --all || fail
-    ctl purge-log --upto snapshot --all --yes || fail
-fi
+ctl purge-log --upto snapshot --snapshot --all --yes || fail
 jq -r '.data.items[] | "node \(.node): \(if .changed then "" else "already " end)purged up to \(.effective.upto)"' "$work/result"

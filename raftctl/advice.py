@@ -44,7 +44,7 @@ class Command:
     program = "raftctl"
     is_automatic = False
     takes_over_run = False
-    output_file = ""
+    input_file = output_file = ""
     cluster_options: Mapping[str, object] = {}
 
     def __init__(self, path: str, *arguments: object, **options: object) -> None:
@@ -77,6 +77,10 @@ class Command:
         """Return the command with its standard output redirected to a file."""
         return self._but(output_file=file)
 
+    def reading(self, file: str) -> Self:
+        """Return the command with its standard input redirected from a file."""
+        return self._but(input_file=file)
+
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that choose a cluster. The command's own options take precedence."""
         own = {name for name, value in {**self.options, **self.cluster_options}.items() if value}
@@ -99,7 +103,7 @@ class Command:
         return [*self.program.split(), *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:
-        line = " ".join(map(quoted, self.argv))
+        line = " ".join(map(quoted, self.argv)) + (f" < {quoted(self.input_file)}" if self.input_file else "")
         return f"{line} > {quoted(self.output_file)}" if self.output_file else line
 
     def __repr__(self) -> str:
@@ -122,6 +126,14 @@ class OtherCommand(Command):
     """A command line of another program, for tasks that our programs do not cover: `OtherCommand("chmod", 600, path)`."""
 
     program = ""
+
+
+class Words(OtherCommand):
+    """A finished argument list, whose options are among its arguments: `Words("", "sudo", "-u", …)`."""
+
+    @property
+    def argv(self) -> list[str]:
+        return [str(one) for one in self.arguments]
 
 
 def _words(options: Mapping[str, object]) -> list[str]:

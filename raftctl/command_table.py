@@ -1,6 +1,6 @@
 """The one table of commands, in the order of the help. A new command gets one row here.
 
-Help, the reference, `explain`, the refusal on etcd, the options that a recommended command repeats and
+Help, the reference, `explain`, what each engine refuses, the options that a recommended command repeats and
 the check of advice all read that row. The table imports no command, so `raftctl --help` stays quick.
 """
 
@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
-from raftctl.advice import FILE, NODE, Advice, Command, Hint, N, Placeholder
+from raftctl.advice import FILE, NODE, REPORT, Advice, Command, Hint, N, Placeholder, see
 
 
 class Listed(enum.Enum):
@@ -40,20 +41,38 @@ class Needs(enum.Flag):
     DEFRAGMENT = enum.auto()
 
 
+class Unsupported(NamedTuple):
+    """What happens to an option that the cluster's engine does not have.
+
+    Attributes:
+        hint: Why the option does not apply, or what to do instead.
+        code: The code of the error. None if the option is harmless, so that a warning is enough.
+    """
+
+    hint: Hint
+    code: str | None = "usage"
+
+
 class Works(NamedTuple):
     """Marks a command as working on etcd. The fields say what differs there.
 
     Attributes:
         text: Replaces the description. Its first line is the summary.
         example: Replaces the example.
-        options: Replaces the help of parameters, by their names in Python. None hides a parameter.
+        options: Replaces the help of parameters, by their names in Python.
+        lacks: The options that only raft_engine has, by their names in Python.
+        adds: The options that only etcd has.
+        instead_on_raft: What helps on raft_engine, if only etcd has the command.
         metavars: Replaces the words that stand for values.
         reads_quota: The command needs the quota of each member, which may cost a further request.
     """
 
     text: str = ""
     example: str = ""
-    options: Mapping[str, str | None] = {}
+    options: Mapping[str, str] = {}
+    lacks: Mapping[str, Unsupported] = {}
+    adds: Mapping[str, Unsupported] = {}
+    instead_on_raft: Hint = ""
     metavars: Mapping[str, str] = {}
     reads_quota: bool = False
 
@@ -66,12 +85,15 @@ class Entry(NamedTuple):
         summary: The line in the list of commands. Groups and top-level commands need a summary. For a
             top-level command, the summary repeats the first line of the docstring.
         listed: How the help of its group shows the command.
-        default: The subcommand that runs if the next word names no subcommand.
+        default: The subcommand that runs if the next word names no subcommand. A group's only
+            subcommand also runs if no word follows.
         example: The arguments of the example in the help.
         uses: Further examples: the arguments, by the words that introduce them.
-        is_local: The command, or every command of the group, reaches no cluster or names its context
-            itself. Advice then does not repeat `-c` or `-e`.
+        is_local: The command, or every command of the group, needs no endpoint and no credential from the
+            command line, whatever its options are. Advice then does not repeat them.
+        uses_context: A local command, or those of the group, reads the context. Advice repeats only `-c`.
         explains: `raftctl explain` offers the command.
+        changes: The command may change the cluster or a file, so its plans and results have `data.changed`.
         needs: The rules that would refuse the command.
         etcd: None if the command is refused on etcd.
         instead: What helps on etcd in place of the command, or of the refused commands of the group.
@@ -84,12 +106,15 @@ class Entry(NamedTuple):
     example: str = ""
     uses: Mapping[str, str] = {}
     is_local: bool = False
+    uses_context: bool = False
     explains: bool = False
+    changes: bool = False
     needs: Needs = Needs.NOTHING
     etcd: Works | None = None
     instead: Hint = ""
 
 
+_changing: Final = partial(Entry, changes=True)
 _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
@@ -105,14 +130,14 @@ _OF_SNAPSHOTS: Final = Advice(
 # fmt: off
 _MAIN: Final = {
     "trigger": Entry(
-        summary="Trigger an election, snapshot, purge or leader transfer.",
+        summary="Trigger an election, a snapshot or a leader transfer.",
         etcd=Works("Transfer leadership, or check the leader's quorum."),
     ),
-    "purge-log": Entry(
+    "purge-log": _changing(
         "trigger.purge_log", "Delete log entries that a snapshot covers.", example="--upto 1200 --all --yes", explains=True,
         instead=_COMPACT,
     ),
-    "rejoin-node": Entry(
+    "rejoin-node": _changing(
         "rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes.", example="3 --dry-run",
         uses={"In a script": "3 --yes --confirm CLUSTER -o json"}, explains=True, needs=Needs.REJOIN | Needs.LOCK,
         etcd=Works(
@@ -121,34 +146,37 @@ _MAIN: Final = {
             "cp3 --dry-run",
             options={
                 "node": _NODE, "driver": _DRIVER,
-                "backup": "File for the snapshot taken first; default: next to the journal.", "blank": None,
+                "backup": "File for the snapshot taken first; default: next to the journal.",
             },
+            lacks={"blank": Unsupported("a member of etcd is always wiped; if you want that, leave out --blank")},
+            adds={"backup": Unsupported(Advice("to save a backup", Command("backup save", FILE)))},
         ),
     ),
-    "elect": Entry(
+    "elect": _changing(
         "trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
         uses={"To replace a working leader": "--node 2 --force", "In a script": "--node 2 --force --yes --confirm CLUSTER"},
-        instead=Advice("name the next leader", Command("transfer-leader", to=N)),
+        instead=Advice("name the next leader", Command("trigger transfer-leader", to=N)),
     ),
-    "heartbeat": Entry(
+    "heartbeat": _changing(
         "trigger.heartbeat", "Make the leader send a heartbeat to every member.", Listed.NEVER, explains=True,
         etcd=Works("Check that the leader still has a quorum, by a linearizable read."),
     ),
-    "snapshot": Entry(
+    "snapshot": _changing(
         "trigger.snapshot", "Take a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
         etcd=Works("Save a snapshot to a file."),
         instead=Advice("etcd takes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
     ),
     "snapshot list": Entry("snapshots.list_snapshots"),
-    "snapshot save": Entry(
+    "snapshot save": _changing(
         "etcd.save_snapshot", listed=Listed.ON_ETCD, example="/backups/cp.db",
         etcd=Works(
             "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: raftctl "
             "backup restore FILE",
             options={"node": "Member that takes the snapshot; default: the follower that lags least."},
+            instead_on_raft=Command("backup save", FILE),
         ),
     ),
-    "transfer-leader": Entry(
+    "transfer-leader": _changing(
         "trigger.transfer_leader", "Transfer leadership to another voter.", Listed.NEVER, example="--to 2 --yes",
         explains=True, needs=Needs.LEADER,
         etcd=Works(
@@ -156,7 +184,7 @@ _MAIN: Final = {
             options={"to": "Name, number or id of the new leader; default: the voter that lags least."},
         ),
     ),
-    "allow-next-revert": Entry(
+    "allow-next-revert": _changing(
         "trigger.allow_next_revert", "Let a node that lost data rejoin, once.", Listed.NEVER,
         example="--to 3 --ttl 10m --yes --confirm demo", explains=True, needs=Needs.LEADER,
         instead=Advice("to rebuild a member that lost its data", Command("rejoin-node", NODE)),
@@ -189,11 +217,11 @@ _OBSERVE: Final = {
         example="--since 7d --kind election",
         instead=Advice("etcd keeps its history in the logs of its members", "from now on", Command("watch")),
     ),
-    "support-bundle": Entry(
+    "support-bundle": _changing(
         "support_bundle.support_bundle", "Collect status, doctor, history, settings and metrics in an archive.",
         Listed.BY_NAME, example="orders.tar.gz", etcd=Works(),
     ),
-    "verify": Entry(summary="Check that all nodes hold the same data.", listed=Listed.BY_NAME),
+    "verify": Entry(summary="Check that all nodes hold the same data.", listed=Listed.BY_NAME, default="digest"),
     "verify digest": Entry(
         "verify.digest",
         etcd=Works(
@@ -211,36 +239,37 @@ _OPERATE: Final = {
         summary="List, add, move, promote, demote or remove members.", etcd=Works("List, add, promote or remove members."),
     ),
     "member list": Entry("status.nodes", etcd=Works("List the members with their addresses; with -o wide also their ids.")),
-    "member add": Entry(
+    "member add": _changing(
         "member.add", example="10.0.0.4 10.0.0.5 --voter", explains=True, needs=Needs.LEADER | Needs.SETTLED,
         etcd=Works(
             "Add a member as a learner.\n\nThen start it with the printed options, and run: raftctl member "
             "promote NODE",
-            "cp4=https://10.0.0.4:2380", options={"member": "Name and peer URL of the new member.", "voter": None},
+            "cp4=https://10.0.0.4:2380", options={"member": "Name and peer URL of the new member."},
+            lacks={"voter": Unsupported(Advice("add the member and start it, then", Command("member promote", NODE)))},
             metavars=_MEMBER,
         ),
     ),
-    "member set-address": Entry(
+    "member set-address": _changing(
         "member.set_address", example="https://10.0.1.2:9101", needs=Needs.LEADER | Needs.SETTLED,
         instead="etcdctl member update ID --peer-urls=URL",
     ),
-    "member promote": Entry(
+    "member promote": _changing(
         "member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works("Turn a learner that has caught up into a voter.", "cp4 --yes", options={"node": _NODE}),
     ),
-    "member demote": Entry(
+    "member demote": _changing(
         "member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         instead=Advice(Command("member remove", NODE), "then", Command("member add", Placeholder("NAME=PEER-URL"))),
     ),
-    "member remove": Entry(
+    "member remove": _changing(
         "member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED | Needs.QUORUM,
         etcd=Works(
             "Remove a member.\n\nIts data cannot be used again. To rebuild it instead: raftctl rejoin-node NODE",
             "cp4 --dry-run", options={"node": _NODE},
         ),
     ),
-    "member start": Entry("maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
-    "replace-node": Entry(
+    "member start": _changing("maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
+    "replace-node": _changing(
         "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.",
         example="3 --with https://10.0.0.4:9101 --dry-run", explains=True, needs=Needs.LOCK,
         etcd=Works(
@@ -250,56 +279,59 @@ _OPERATE: Final = {
             options={"old": _NODE, "new": "Name and peer URL of the new member."}, metavars=_MEMBER,
         ),
     ),
-    "rolling-restart": Entry(
+    "rolling-restart": _changing(
         "maintenance.rolling_restart", "Restart all nodes one at a time, the leader last.", example="--dry-run",
         explains=True, needs=Needs.LOCK,
         etcd=Works(
             "Restart all members one at a time, the leader last.\n\nA member is restarted only after the previous one is "
             "back.",
             "--dry-run", options={"only": "Only this member; repeatable.", "driver": _DRIVER},
+            lacks={"reboot": Unsupported("reboot each machine by hand when --driver manual asks for its stop")},
         ),
     ),
-    "drain": Entry(
+    "drain": _changing(
         "maintenance.drain", "Move leadership off a node, and keep it from campaigning.", Listed.BY_NAME, example="3 --dry-run",
         explains=True, needs=Needs.LEADER | Needs.LOCK,
         etcd=Works(
             "Move leadership off a member.\n\netcd may elect it again, so stop it soon.", "cp3 --yes",
-            options={"node": _NODE, "undo": None},
+            options={"node": _NODE},
+            lacks={"undo": Unsupported("etcd cannot keep a member from becoming leader, so there is nothing to undo")},
         ),
     ),
     "kv": Entry(
         summary="Read and write the bundled key-value store.", listed=Listed.BY_NAME, instead="etcdctl get, put and del, also with --prefix",
     ),
     "kv get": Entry("kv.get", example="greeting"),
-    "kv put": Entry("kv.put", example="greeting hello"),
-    "kv delete": Entry("kv_bulk.delete", example="greeting"),
+    "kv put": _changing("kv.put", example="greeting hello"),
+    "kv delete": _changing("kv_bulk.delete", example="greeting"),
     "kv list": Entry("kv.list_keys", example="config/"),
-    "kv export": Entry("kv_bulk.export", example="config/ --to config.jsonl"),
-    "kv import": Entry("kv_bulk.import_keys", example="config.jsonl --dry-run"),
+    "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
+    "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),
     "backup": Entry(
         summary="Save, verify, read and restore backups.", etcd=Works("Save, verify and restore snapshots."),
         instead=_OF_SNAPSHOTS,
     ),
-    "backup save": Entry(
+    "backup save": _changing(
         "backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
         etcd=Works(
             "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum, the data of one member is saved.",
             "/backups/ --keep 7",
-            options={"node": "Member that takes the snapshot; default: the follower that lags least.", "stale": None, "skip_damaged": None},
+            options={"node": "Member that takes the snapshot; default: the follower that lags least."},
+            lacks=dict.fromkeys(("stale", "skip_damaged"), Unsupported("all keys are saved, also without a quorum", None)),
         ),
     ),
     "backup verify": Entry(
-        "backup.verify", example="orders-20261218T140007Z-18204.raftbackup", is_local=True,
+        "backup.verify", example="orders-20261218T140007Z-18204.raftbackup",
         etcd=Works(
             "Check the hash of a snapshot. Needs no cluster.\n\nThe exit code is 0 if it is intact, and 14 if it is damaged.", "/backups/cp.db",
-            options={"record": None},
+            lacks={"record": Unsupported(Advice("to save and record a snapshot", Command("backup save", FILE)), "not_supported")},
         ),
     ),
     "backup list": Entry("backup.list_keys", example="orders-20261218T140007Z-18204.raftbackup config/", is_local=True),
     "backup get": Entry("backup.get", example="orders-20261218T140007Z-18204.raftbackup greeting", is_local=True),
     "backup status": Entry("backup.status", example="--max-age 26h", etcd=Works()),
-    "backup restore-keys": Entry("backup_restore_keys.restore_keys", example="orders.raftbackup --prefix config/"),
-    "backup restore": Entry(
+    "backup restore-keys": _changing("backup_restore_keys.restore_keys", example="orders.raftbackup --prefix config/"),
+    "backup restore": _changing(
         "backup_restore.restore", example="orders.raftbackup --member https://10.0.0.1:9101",
         etcd=Works(
             "Restore all members from one snapshot, or from the survivor of a lost quorum.\n\nIt needs etcdutl on this "
@@ -314,102 +346,115 @@ _OPERATE: Final = {
                 "bump_revision": "Number to add to the highest known revision; default: 1000000000.",
             },
             metavars={"URL": "NAME"},
+            adds=dict.fromkeys(
+                ("from_survivor", "driver", "etcdutl", "bump_revision"),
+                Unsupported(Advice("if the cluster has lost its quorum", Command("recover plan", REPORT))),
+            ),
         ),
     ),
     "recover": Entry(summary="Recover a cluster that lost its majority.", listed=Listed.BY_NAME),
-    "recover plan": Entry("recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
-    "recover finish": Entry("recover.finish", example="plan.json --add https://10.0.0.2:9101"),
+    "recover plan": _changing("recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
+    "recover finish": _changing("recover.finish", example="plan.json --add https://10.0.0.2:9101"),
     "runs": Entry(summary="Resume or roll back an interrupted operation.", listed=Listed.BY_NAME),
     "runs list": Entry("runs.list_runs", is_local=True, etcd=Works()),
     "runs show": Entry("runs.show", example="20261124T141030Z-rejoin-node-3-1d2d", is_local=True, etcd=Works()),
-    "runs resume": Entry("runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
-    "runs abort": Entry("runs.abort", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
-    "runs export": Entry(
+    "runs resume": _changing("runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs abort": _changing("runs.abort", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs export": _changing(
         "runs.export", example="20261124T141030Z-rejoin-node-3-1d2d --to run.jsonl", is_local=True, etcd=Works(),
     ),
     "runbook": Entry(summary="List, check and run runbooks written as TOML files.", listed=Listed.BY_NAME),
     "runbook list": Entry("runbooks.list_runbooks", is_local=True),
     "runbook show": Entry("runbooks.show", example="examples/runbooks/patch-night.toml", is_local=True),
     "runbook validate": Entry("runbooks.validate", example="examples/runbooks/patch-night.toml", is_local=True),
-    "runbook run": Entry("runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
+    "runbook run": _changing("runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
     "retired": Entry(
         summary="List or delete the old data that wipes have left on the nodes.", listed=Listed.BY_NAME,
         instead="remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
     ),
     "retired list": Entry("retired.list_retired"),
-    "retired remove": Entry("retired.remove", example="--node 3 --dry-run"),
+    "retired remove": _changing("retired.remove", example="--node 3 --dry-run"),
     "runtime-config": Entry(
         summary="Switch elections, heartbeats or pre-vote on and off.", listed=Listed.BY_NAME,
-        instead=Advice("etcd has no such switches", "to move leadership away", Command("transfer-leader", to=N)),
+        instead=Advice("etcd has no such switches", "to move leadership away", Command("trigger transfer-leader", to=N)),
     ),
     "runtime-config get": Entry("cluster_setup.runtime_config_get"),
-    "runtime-config set": Entry("cluster_setup.runtime_config_set", example="enable_elect=off --node 2 --yes"),
-    "compact": Entry(
+    "runtime-config set": _changing("cluster_setup.runtime_config_set", example="enable_elect=off --node 2 --yes"),
+    "compact": _changing(
         "etcd.compact", "Delete the history of etcd's keys before a revision.", Listed.ON_ETCD,
         example="--upto 120000 --yes",
-        etcd=Works("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
+        etcd=Works(
+            "Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."},
+            instead_on_raft=Advice("to delete log entries that a snapshot covers", Command("purge-log", upto=N)),
+        ),
     ),
-    "defragment": Entry(
+    "defragment": _changing(
         "etcd.defragment", "Shrink etcd's database files member by member.", Listed.ON_ETCD, example="--yes",
         needs=Needs.DEFRAGMENT,
         etcd=Works(
             "Shrink the database files member by member.\n\nThe leader is last. A member serves no requests while it is "
             "defragmented.",
-            options={"node": "Only this member; default: all."},
+            options={"node": "Only this member; default: all."}, instead_on_raft="raft_engine needs no defragmentation",
         ),
     ),
     "alarm": Entry(
         summary="Clear the alarms of etcd.", listed=Listed.ON_ETCD,
         etcd=Works("Clear alarms, so that writes are accepted again."),
     ),
-    "alarm clear": Entry(
+    "alarm clear": _changing(
         "etcd.clear_alarms", example="--yes", needs=Needs.LEADER,
         etcd=Works(
             "Clear alarms, and check that writes are accepted again.\n\nIf the database was full, run compact and "
             "defragment first.",
             reads_quota=True,
+            instead_on_raft=Advice("an alarm of raft_engine clears by itself when its cause is fixed", see("doctor")),
         ),
     ),
 }
 _SET_UP: Final = {
     "dev": Entry(summary="Run a local cluster to experiment with.", is_local=True),
-    "dev up": Entry("dev.up"),
+    "dev up": _changing("dev.up"),
     "dev status": Entry("dev.status"),
-    "dev down": Entry("dev.down", example="--purge"),
-    "cluster": Entry(summary="Write the files for the machines of a secure cluster.", is_local=True),
-    "cluster new": Entry("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3"),
-    "init": Entry(
+    "dev stop": _changing("dev.stop", example="3"),
+    "dev start": _changing("dev.start", example="3"),
+    "dev down": _changing("dev.down", example="--purge"),
+    "cluster": Entry(summary="Describe and deploy the machines of a secure cluster.", uses_context=True),
+    "cluster new": _changing("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3", is_local=True),
+    "cluster apply": _changing(
+        "cluster_apply.apply", example="--package wheels", instead="deploy etcd with kubeadm, or with your system's packages",
+    ),
+    "init": _changing(
         "cluster_setup.init", "Form a new cluster from its initial members.", Listed.BY_NAME,
         instead="start the members with --initial-cluster and --initial-cluster-state new",
     ),
     "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),
     "context list": Entry("context.list_contexts", etcd=Works()),
-    "context show": Entry("context.show", etcd=Works()),
-    "context use": Entry("context.use", example="demo", etcd=Works()),
-    "context add": Entry(
+    "context show": Entry("context.show", etcd=Works(), uses_context=True),
+    "context use": _changing("context.use", example="demo", etcd=Works()),
+    "context add": _changing(
         "context.add", example="demo -e 10.0.0.1,10.0.0.2 --cacert ca.crt --cert client-bob.crt",
         etcd=Works(
             "Add a context for the client URLs given with --endpoint.\n\nThe context stores the node number of each member.",
             "cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
         ),
     ),
-    "context refresh": Entry(
-        "context_refresh.refresh", example="--dry-run",
+    "context refresh": _changing(
+        "context_refresh.refresh", example="--dry-run", uses_context=True,
         etcd=Works("Set the endpoints of a context to the current members of its cluster."),
     ),
-    "context export": Entry("context_sharing.export", example="--cert certs/client-alice.crt", etcd=Works()),
-    "context import": Entry("context_sharing.import_context", example="alice-orders.toml", etcd=Works()),
-    "context remove": Entry("context.remove", example="demo", etcd=Works()),
-    "cert": Entry(summary="Create, renew and show the certificates of a cluster.", listed=Listed.BY_NAME, is_local=True),
-    "cert ca": Entry("cert.ca", example="--domain orders"),
-    "cert node": Entry("cert.node", example="1=10.0.0.1 2=10.0.0.2 3=10.0.0.3"),
-    "cert client": Entry("cert.client", example="alice --role admin"),
-    "cert renew": Entry("cert.renew", example="node-2 alice"),
+    "context export": _changing("context_sharing.export", example="--cert certs/client-alice.crt", etcd=Works(), uses_context=True),
+    "context import": _changing("context_sharing.import_context", example="alice-orders.toml", etcd=Works()),
+    "context remove": _changing("context.remove", example="demo", etcd=Works()),
+    "cert": Entry(summary="Create, renew and show the certificates of a cluster.", listed=Listed.BY_NAME, uses_context=True),
+    "cert ca": _changing("cert.ca", example="--domain orders", is_local=True),
+    "cert node": _changing("cert.node", example="1=10.0.0.1 2=10.0.0.2 3=10.0.0.3", is_local=True),
+    "cert client": _changing("cert.client", example="alice --role admin", is_local=True),
+    "cert renew": _changing("cert.renew", example="node-2 alice", is_local=True),
     "cert show": Entry("cert.show", example="https://10.0.0.1:9101"),
-    "token": Entry(summary="Create, list and revoke tokens.", listed=Listed.BY_NAME, default="create"),
-    "token create": Entry("token.create", example="write shop", is_local=True),
+    "token": Entry(summary="Create, list and revoke tokens.", listed=Listed.BY_NAME, default="create", uses_context=True),
+    "token create": _changing("token.create", example="write shop", is_local=True),
     "token list": Entry("token.list_tokens"),
-    "token revoke": Entry("token.revoke", example="shop", is_local=True),
+    "token revoke": _changing("token.revoke", example="shop", is_local=True),
     "config": Entry(summary="Show the configuration file.", listed=Listed.NEVER, is_local=True),
     "config path": Entry("context.show_path", etcd=Works()),
     "config view": Entry("context.view", etcd=Works()),
@@ -426,7 +471,7 @@ _SET_UP: Final = {
 }
 # fmt: on
 
-_TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert")
+_TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "transfer-leader", "allow-next-revert")
 _ROWS: Final = _MAIN | _OBSERVE | _OPERATE | _SET_UP
 _SECOND_NAMES: Final = {
     **{f"trigger {path}": _ROWS[path] for path in _TRIGGERS},
@@ -438,9 +483,12 @@ PANELS: Final = {"Main": _MAIN, "Observe": _OBSERVE, "Operate": _OPERATE, "Set-u
 COMMANDS: Final = {
     **_ROWS,
     **{path: row._replace(summary="", listed=Listed.WITH_SUMMARY) for path, row in _SECOND_NAMES.items()},
+    "trigger purge-log": _ROWS["purge-log"]._replace(summary="", listed=Listed.NEVER),
     "explain member": Entry(summary="Membership changes."),
 }
 """Every command and group, by the words that follow `raftctl`."""
+PREFERRED: Final = {**{path: f"trigger {path}" for path in _TRIGGERS}, "trigger purge-log": "purge-log"}
+"""The spelling of each trigger in hints, help and guides, by its other spelling. Both work."""
 
 
 def subcommands(path: str) -> list[str]:
@@ -457,7 +505,7 @@ def example_of(path: str, *, on_etcd: bool = False) -> str:
     """Return the command line that the help shows as an example. The text is empty for a group without an example."""
     row = COMMANDS.get(path, Entry())
     arguments = (on_etcd and row.etcd and row.etcd.example) or row.example
-    return f"raftctl {path} {arguments}".rstrip() if arguments or row.function else ""
+    return f"raftctl {PREFERRED.get(path, path)} {arguments}".rstrip() if arguments or row.function else ""
 
 
 def reaches_cluster(path: str) -> bool:
@@ -465,10 +513,24 @@ def reaches_cluster(path: str) -> bool:
     return path in COMMANDS and not (COMMANDS[path].is_local or _group_of(path).is_local)
 
 
+def repeated_options(path: str, typed: Mapping[str, object]) -> Mapping[str, object]:
+    """Return those of the options that chose a cluster which a recommended command needs too."""
+    if reaches_cluster(path):
+        return typed
+    uses_context = path in COMMANDS and (COMMANDS[path].uses_context or _group_of(path).uses_context)
+    return {"c": typed.get("c")} if uses_context else {}
+
+
 def works_on_etcd(path: str) -> bool:
     """Return whether a command, or any command of a group, works on etcd."""
     row = COMMANDS.get(path, Entry())
     return (row.etcd is not None and not row.instead) or any(map(works_on_etcd, subcommands(path)))
+
+
+def unsupported_options(path: str, *, on_etcd: bool) -> Mapping[str, Unsupported]:
+    """Return the options of a command that an engine does not have, by their names in Python."""
+    differences = COMMANDS.get(path, Entry()).etcd or Works()
+    return differences.lacks if on_etcd else differences.adds
 
 
 def instead_on_etcd(path: str) -> Hint:

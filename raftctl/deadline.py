@@ -118,11 +118,9 @@ class TimeoutMeaning(NamedTuple):
     @property
     def help(self) -> str:
         """The description of `--timeout` in the command's `--help`."""
-        return (
-            "Has no effect here."
-            if self.seconds is None
-            else f"{self.what} (default {_shown(self.seconds)}; with 0, try once)."
-        )
+        if self.seconds is None:
+            return "Has no effect here."
+        return f"{self.what} (default {_shown(self.seconds)}; with 0, try once)."
 
 
 def timeout_means(seconds: float | None, what: str = _IN_ALL) -> Callable[[F], F]:

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from raftctl.advice import Advice, Hint
@@ -62,6 +63,8 @@ EXIT_CODES: Final[Mapping[str, ExitCode]] = {
     "journal_damaged": ExitCode.ATTENTION,
     "point_of_no_return": ExitCode.ATTENTION,
     "command_failed": ExitCode.ATTENTION,
+    "connection_lost": ExitCode.NOT_OBSERVED,
+    "login_failed": ExitCode.AUTH,
     "degraded": ExitCode.DEGRADED,
     "no_cluster_leader": ExitCode.NO_QUORUM,
     "not_found_here": ExitCode.NOT_FOUND,
@@ -242,10 +245,7 @@ class CtlError(Exception):
 
     @property
     def exit_code(self) -> ExitCode:
-        known = EXIT_CODES.get(self.code)
-        if known is not None:
-            return known
-        return _BY_STATUS.get(self.status or 0, ExitCode.BUG)
+        return EXIT_CODES.get(self.code, _BY_STATUS.get(self.status or 0, ExitCode.BUG))
 
     @property
     def outcome_unknown(self) -> bool:
@@ -264,3 +264,13 @@ IS_IT_THERE: Final = "is the node running, and is this its management address?"
 
 def usage(message: str, hint: Hint = "") -> CtlError:
     return CtlError("usage", message, hint=hint)
+
+
+@contextmanager
+def ignoring(*codes: str) -> Iterator[None]:
+    """Suppress a `CtlError` that has one of these codes. Every other error is raised."""
+    try:
+        yield
+    except CtlError as error:
+        if error.code not in codes:
+            raise

@@ -130,6 +130,8 @@ class Sandbox:
         Raises:
             CtlError: Ports or directory cannot be used.
         """
+        if sys.platform != "linux":
+            raise usage("a local cluster needs Linux", "run this command in a Linux container or virtual machine")
         if not 1 <= base_port <= 65535 - _RAFT_OFFSET - count:
             raise usage(f"--base-port {base_port} is out of range", f"choose one below {65535 - _RAFT_OFFSET - count}")
         nodes = {
@@ -146,8 +148,7 @@ class Sandbox:
             if tls:
                 sandbox._make_certificates()
             for number in nodes:
-                sandbox._node_dir(number).mkdir(parents=True, exist_ok=True, mode=0o700)
-                sandbox._config(number).write_text(sandbox._node_toml(number), "utf-8")
+                sandbox._write_missing_files(number)
             sandbox._save()
         except OSError as error:
             raise CtlError(
@@ -210,6 +211,7 @@ class Sandbox:
             if self.running(number) or self._adopted(number):
                 return False
             self.check_ports([number])
+            self._write_missing_files(number)
             with self.log_path(number).open("ab") as log:
                 process = subprocess.Popen(  # noqa: S603 (this very Python, our own module)
                     [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
@@ -229,7 +231,7 @@ class Sandbox:
         too. The process is ours if its arguments contain our configuration file.
         """
         try:
-            pid = int((self._node_dir(number) / "data" / "lock").read_text("ascii").split()[0])
+            pid = int((self.data_path(number) / "lock").read_text("ascii").split()[0])
             arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except (OSError, ValueError, IndexError):
             return False
@@ -271,7 +273,7 @@ class Sandbox:
 
     def restore(self, number: int, retired: str) -> None:
         """Undo a wipe of a stopped node; does nothing if that was done already."""
-        if (self._node_dir(number) / "data" / retired).exists():
+        if (self.data_path(number) / retired).exists():
             self._raft_engine(number, "restore", "--retired", retired)
 
     def _raft_engine(self, number: int, verb: str, *options: str) -> str:
@@ -302,11 +304,10 @@ class Sandbox:
                     hint=f"its log is {self.log_path(number)}",
                 )
 
-    def all_listen(self) -> bool:
-        """Return whether the nodes' own processes listen at their ports. Another cluster may answer at the
-        same addresses.
-        """
-        return all(listens(node.pid, int(node.management.rpartition(":")[2])) for node in self.state.nodes.values())
+    def is_listening(self, number: int) -> bool:
+        """Return whether the node's own process listens at its port. Another cluster may answer at the same address."""
+        node = self.state.nodes[number]
+        return listens(node.pid, int(node.management.rpartition(":")[2]))
 
     def check_has(self, number: int) -> None:
         if number not in self.state.nodes:
@@ -333,6 +334,9 @@ class Sandbox:
             return None
         return self._certificates / "ca.crt", self._certificates / f"{_CLIENT}.crt", self._certificates / f"{_CLIENT}.key"
 
+    def data_path(self, number: int) -> Path:
+        return self._node_dir(number) / "data"
+
     def log_path(self, number: int) -> Path:
         return self._node_dir(number) / "node.log"
 
@@ -353,6 +357,12 @@ class Sandbox:
         folder.make_authority(self.state.cluster)
         folder.issue([wanted_node(number, ["localhost"]) for number in self.state.nodes])
         folder.issue([wanted_client(CLUSTER, role="admin")])
+
+    def _write_missing_files(self, number: int) -> None:
+        """Create a node's directory and node.toml. An existing file is kept, because it may have been edited."""
+        if not self._config(number).exists():
+            self._node_dir(number).mkdir(parents=True, exist_ok=True, mode=0o700)
+            replace_file(self._config(number), self._node_toml(number).encode())
 
     def _node_toml(self, number: int) -> str:
         node = self.state.nodes[number]

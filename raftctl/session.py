@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
+from raft_engine.common.tls import why_exposed
 from raftctl import signals
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand
 from raftctl.checks.advice import workable
@@ -23,12 +24,12 @@ from raftctl.client.interface import ClusterClient
 from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
-from raftctl.cluster.node_hosts import node_at
+from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
-from raftctl.command_table import COMMANDS, instead_on_etcd
+from raftctl.command_table import COMMANDS, Needs, Works, instead_on_etcd, unsupported_options
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile
-from raftctl.config.node_number import is_host, node_number
+from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.config.warning import warnings_to
@@ -77,6 +78,8 @@ class Session:
         `doctor` reports these problems itself.
         """
         self.timeout_meaning = TimeoutMeaning()
+        self.seen_lock: tuple[Observation | None, object] = None, None
+        """A poll, and the lock of the cluster that was read with it."""
         self.seen: Observation | None = None
         """The last observation."""
         self.dispatch: Callable[[Invocation, Sequence[str]], int] | None = None
@@ -108,6 +111,17 @@ class Session:
         """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
         self.flags = self.flags.but(**flags)
         self.settings = Settings(self.flags)
+
+    def switch_context(self, name: str) -> None:
+        """Use another context before the first use of `client`, and name it in all advice."""
+        self.override_flags(context=name)
+        earlier, self.output = self.output, Output(self.settings)
+        self.output.reports_change, self.output.warnings = earlier.reports_change, earlier.warnings
+
+    @property
+    def tls_files(self) -> Tls:
+        """The certificates and the key that the settings name."""
+        return Tls(self.settings.cacert, self.settings.cert, self.settings.key)
 
     @property
     def timeout_s(self) -> float:
@@ -143,12 +157,8 @@ class Session:
 
     def ports_of_bare_hosts(self) -> dict[str, list[str]]:
         """Return the URLs to use for each endpoint that is a bare host."""
-        settings = self.settings
-        if not settings.bare_hosts:
-            return {}
-        return urls_of_bare_hosts(
-            settings.bare_hosts, Tls(settings.cacert, settings.cert, settings.key), settings.poll_timeout_s
-        )
+        hosts = self.settings.bare_hosts
+        return urls_of_bare_hosts(hosts, self.tls_files, self.settings.poll_timeout_s) if hosts else {}
 
     def update_context(self) -> None:
         """Store the members' addresses in the context after a change of members.
@@ -217,9 +227,9 @@ class Session:
             self._fall_back_to_plaintext()
         return self._client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
-    def engine_at(self, endpoints: Sequence[str], tls: Tls | None = None) -> HttpClusterClient:
+    def engine_at(self, endpoints: Sequence[str]) -> HttpClusterClient:
         """Return `client_of` for nodes of raft_engine."""
-        return _of_engine(self.client_of(endpoints, tls))
+        return _of_engine(self.client_of(endpoints))
 
     def _client(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
@@ -263,10 +273,10 @@ class Session:
         self.warns_of_credentials = False  # warn only once, however many clients there are
         for path in self.settings.secret_files:
             try:
-                found = path.stat()
+                can_be_mended = path.stat().st_uid == os.geteuid() and why_exposed(path)
             except OSError:
                 continue  # the code that needs the file reports the error
-            if found.st_mode & 0o077 and found.st_uid == os.geteuid():
+            if can_be_mended:
                 self.output.warn(
                     f"other users of this machine can read {path}", "fix it with", OtherCommand("chmod", 600, path)
                 )
@@ -335,7 +345,7 @@ class Session:
                 member matches, and `unreachable` if no member answers.
         """
         if self.settings.engine is not Engine.ETCD:
-            return node_at(typed, self.observe()) if is_host(typed) else node_number(typed)
+            return parse_node(typed, self.observe)
         try:
             self.observe()
         except CtlError:
@@ -409,6 +419,7 @@ class Invocation:
         self.session.dispatch = self._dispatch
         self.session.timeout_meaning = timeout_meaning_of(function)
         self.session.command = path.removeprefix("explain ").removeprefix("trigger ")
+        self.session.output.reports_change = COMMANDS[path].changes
         if path.startswith("explain "):
             self.session.only_explain()
         signals.allow_interrupts()
@@ -420,9 +431,34 @@ class Invocation:
             return session.node_id(value) if isinstance(value, TypedNode) else value
 
         with warnings_to(session.output.warn):
+            _check_engine(session, [name for name, value in values.items() if value not in (None, False)])
             function(session, **{name: known(value) for name, value in values.items()})
             session.update_context()
         signals.ignore_all()
+
+
+def _check_engine(session: Session, given: Sequence[str]) -> None:
+    """Refuse or report what the command's row reserves for the other engine. `given` are the options with a value.
+
+    The engine is looked up only if it matters, because some commands must work without a valid context. For
+    the same reason, a command that etcd lacks is refused only when it asks for a client.
+    """
+    row = COMMANDS[session.command]
+    etcd = row.etcd or Works()
+    if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
+        raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
+    for name in (name for name in given if name in etcd.lacks or name in etcd.adds):
+        on_etcd = session.settings.engine is Engine.ETCD
+        if (option := unsupported_options(session.command, on_etcd=on_etcd).get(name)) is None:
+            continue
+        message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
+        if option.code is not None:
+            error = CtlError(option.code, message, hint=option.hint)
+            if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
+                following = Advice(*error.hint.commands[:1]) or None
+                error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
+            raise error
+        session.output.warn(message, option.hint)
 
 
 def no_answer_error(observed: Observation) -> CtlError:

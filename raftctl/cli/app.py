@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import importlib
 from collections.abc import Callable
 from typing import Annotated, Any, Final, cast
@@ -11,6 +12,7 @@ import typer.main
 
 from raftctl.advice import see
 from raftctl.cli.help import Command, Group, command_help, topic_page
+from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
 from raftctl.commands.options import NODE_OPTION, flags_only, with_session
@@ -57,13 +59,18 @@ class LazyGroup(Group):
         The group cannot declare the node as an argument, because that argument would hide the group's
         subcommands.
         """
-        if self._default and args and args[0] not in {*self.commands, *ctx.help_option_names} and not ctx.resilient_parsing:
+        is_left_out = args[0] not in {*self.commands, *ctx.help_option_names} if args else len(self.commands) == 1
+        if self._default and is_left_out and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
             _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
-            if rest and rest[0].isdecimal():
+            if rest and not self._means_command(rest[0]):
                 args = [*args[: -len(rest)], NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
+
+    def _means_command(self, word: str) -> bool:
+        """Return whether a word is a subcommand, perhaps misspelled or of another tool, and so is not a node."""
+        return f"{self.name} {word}" in EQUIVALENTS or bool(difflib.get_close_matches(word, self.commands, cutoff=0.75))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         self.load(args[0])

@@ -12,27 +12,25 @@ from typing import Any, Final
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.cli.reference import without_notation
+from raftctl.cli.reference import USUAL_TIMEOUT_HELP, without_notation
 from raftctl.command_table import (
     COMMANDS,
     PANELS,
+    PREFERRED,
     Listed,
     Works,
     example_of,
     instead_on_etcd,
     panel_of,
     subcommands,
+    unsupported_options,
     works_on_etcd,
 )
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.config.settings import Engine, Flags, Settings
-from raftctl.deadline import TimeoutMeaning
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded
 from raftctl.session import Invocation
-
-_ETCD_ONLY: Final = "On etcd:"
-"""The prefix of the help text of an option that has no effect on raft_engine."""
 
 _ETCD_OPTIONS: Final = frozenset({"--user", "--password-file"})
 
@@ -73,7 +71,7 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
-        return _offered(self, ctx, super().shell_complete(ctx, incomplete))
+        return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         metavars = _page(ctx).metavars
@@ -131,7 +129,7 @@ class Group(TyperGroup):
             super().format_help_text(ctx, formatter)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
-        return _offered(self, ctx, super().shell_complete(ctx, incomplete))
+        return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         _write_commands(self, ctx, formatter, Listed.WITH_SUMMARY)
@@ -152,24 +150,24 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None
     width = max(map(len, paths), default=0)
     formatter.write_paragraph()
     for panel in (*PANELS, None):
-        names = [name for name, one in paths.items() if panel_of(one) == panel]
-        if names:
+        rows = [
+            (name.ljust(width), _short_help(path, group.get_command(ctx, name), is_etcd=is_etcd))
+            for name, path in paths.items()
+            if panel_of(path) == panel
+        ]
+        if rows:
             formatter.write_heading(panel or "Commands")
             with formatter.indentation():
-                formatter.write_dl(
-                    [
-                        (name.ljust(width), _short_help(paths[name], group.get_command(ctx, name), is_etcd=is_etcd))
-                        for name in names
-                    ]
-                )
+                formatter.write_dl(rows)
         if more := [one for one in _listed(ctx, Listed.BY_NAME) if panel_of(one) == panel and one not in paths]:
             formatter.write(folded(f"  also: {', '.join(more)}", formatter.width, " " * len("  also: ")) + "\n")
 
 
-def _offered(command: Any, ctx: Any, items: list[Any]) -> list[Any]:
+def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
     """Return the completions without duplicates of other commands, and without what the engine does not have.
 
     An unlisted group, such as `snapshot`, has commands of its own, and is offered if nothing else fits.
+    The common options would bury a command's own options, so they are offered once a letter is typed.
     """
     is_etcd, rows = _names_etcd(ctx), {one.rpartition(" ")[2]: one for one in subcommands(_path(ctx))}
     unlisted = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.NEVER}
@@ -177,8 +175,12 @@ def _offered(command: Any, ctx: Any, items: list[Any]) -> list[Any]:
         foreign = {name for name, path in rows.items() if not works_on_etcd(path)}
     else:
         foreign = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.ON_ETCD} | _ETCD_OPTIONS
-        foreign |= {name for one in command.params if (one.help or "").startswith(_ETCD_ONLY) for name in one.opts}
+    unsupported = unsupported_options(_path(ctx), on_etcd=is_etcd)
+    foreign |= {name for one in command.params if one.name in unsupported for name in one.opts}
     fitting = [item for item in items if item.value not in foreign]
+    if incomplete in {"-", "--"} and _path(ctx):
+        own = {name for one in command.params if not _is_common(one) for name in (*one.opts, *one.secondary_opts)}
+        return [item for item in fitting if item.value in own] or fitting
     return [item for item in fitting if item.value not in unlisted] or [item for item in fitting if subcommands(item.value)]
 
 
@@ -196,9 +198,8 @@ def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
 
 def is_for_etcd(ctx: Any) -> bool:
     """Whether help is asked for on an etcd cluster."""
-    if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is generated for raft_engine
-        return False
-    return _names_etcd(ctx)
+    # Without an invocation, the documentation is being generated, and that describes raft_engine.
+    return isinstance(ctx.find_root().obj, Invocation) and _names_etcd(ctx)
 
 
 def _names_etcd(ctx: Any) -> bool:
@@ -248,18 +249,15 @@ def _as_typed(piece: str) -> str:
 
 def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
     sections: dict[str, Rows] = {"Arguments": [], "Options": []}
-    page = _page(ctx)
+    page, unsupported = _page(ctx), unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
         if record is None or (_is_common(parameter) and not _is_own_timeout(command, parameter)):
             continue
         left, text = without_notation(record)
-        if text.startswith(_ETCD_ONLY) and not is_for_etcd(ctx):
+        if parameter.name in unsupported:
             continue
-        if parameter.name in page.options:
-            message = page.options[parameter.name]
-            if message is None:
-                continue
+        if message := page.options.get(parameter.name):
             text = f"{message}  [required]" if parameter.required else message
             for ours, theirs in page.metavars.items():
                 left = left.replace(ours, theirs)
@@ -275,11 +273,7 @@ def _is_common(parameter: Any) -> bool:
 def _is_own_timeout(command: Any, parameter: Any) -> bool:
     """Return whether the parameter is `--timeout` and has a special meaning for this command."""
     is_root = getattr(command.callback, "raftctl_function", None) is None
-    return (
-        parameter.name == TIMEOUT_NAME
-        and not is_root
-        and parameter.help not in {TimeoutMeaning().help, TimeoutMeaning(None).help}
-    )
+    return parameter.name == TIMEOUT_NAME and not is_root and parameter.help not in USUAL_TIMEOUT_HELP
 
 
 def _write_section(formatter: Any, title: str, rows: Rows) -> None:
@@ -294,7 +288,9 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
     lines = [f"Example: {example}"] if example else []
     if path:
         uses = {} if path.startswith("explain ") or not example else COMMANDS[path].uses
-        lines += [f"{purpose}: raftctl {path} {arguments}" for purpose, arguments in uses.items()]
+        lines += [f"{purpose}: raftctl {PREFERRED.get(path, path)} {arguments}" for purpose, arguments in uses.items()]
+        if path == "trigger" and not is_for_etcd(ctx):
+            lines.append("To purge the log: raftctl purge-log")
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:
         lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")

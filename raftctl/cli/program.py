@@ -17,7 +17,7 @@ from raftctl.cli import completion
 from raftctl.cli.app import root
 from raftctl.cli.help import is_for_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
-from raftctl.command_table import COMMANDS, instead_on_etcd
+from raftctl.command_table import COMMANDS, PREFERRED, instead_on_etcd, subcommands
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
@@ -115,7 +115,7 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
         current.session.output.error(refusal)
         return refusal.exit_code
     path = typed if context is None else context.command_path.partition(" ")[2]
-    hint = see(path, help=True)
+    hint = see(path if subcommands(path) else PREFERRED.get(path, path), help=True)
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
         meant = EQUIVALENTS.get(f"{path} {wanted[1]}".lstrip())
         if meant is not None:  # Typer's guess goes by spelling, and may name the opposite

@@ -1,18 +1,21 @@
-"""Every command with its usage and options, as Markdown: `raftctl help cli`, and docs/cli.md."""
+"""Every command with its arguments and options, as Markdown: `raftctl help cli`, and docs/cli.md."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 import typer
 
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.command_table import PANELS, example_of
+from raftctl.command_table import PANELS, PREFERRED, example_of
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
 from raftctl.output.document import FORMER_NAMES
+
+USUAL_TIMEOUT_HELP: Final = frozenset({TimeoutMeaning().help, TimeoutMeaning(None).help})
+"""The texts of `--timeout` that the help of a single command does not repeat."""
 
 
 def reference(root: Any, context: Any, *, with_exit_codes: bool = True) -> str:
@@ -32,9 +35,8 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", command.help, "", f"    raftctl trigger {' | '.join(command.commands)}", ""]
-                yield from ["Each trigger also works without the word `trigger`, and is described under its own name.", ""]
-            elif name == "explain":
+                yield from [f"### {name}", "", "Every trigger, `purge-log` too, works with and without this word.", ""]
+            if name == "explain":
                 yield from _explain(command)
             else:
                 yield from _tree(name, command, context)
@@ -42,7 +44,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
 
 def _tree(name: str, command: Any, context: Any) -> Iterator[str]:
     """Yield the reference of a command, or of all commands of a group."""
-    if getattr(command.callback, "raftctl_function", None) is not None:
+    if getattr(command.callback, "raftctl_function", None) is not None and name not in PREFERRED:
         yield from _command(name, command, context)
     for sub, subcommand in getattr(command, "commands", {}).items():
         yield from _tree(f"{name} {sub}", subcommand, context)
@@ -57,7 +59,7 @@ def _explain(command: Any) -> Iterator[str]:
     ]
     yield from ["### explain", "", command.help, "", "    raftctl explain ACTION [the action's options]", ""]
     yield from [f"Actions: {', '.join(f'`{action}`' for action in actions)}.", ""]
-    yield from ["```console", f"$ {example_of('explain')}", "```", ""]
+    yield from [f"Example: `{example_of('explain')}`", ""]
 
 
 def _common(root: Any, context: Any) -> Iterator[str]:
@@ -70,7 +72,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""
-    yield from _table(options_of(root, context, GLOBAL_PANEL))
+    yield from _listed(options_of(root, context, GLOBAL_PANEL))
 
 
 def _exit_codes() -> Iterator[str]:
@@ -89,12 +91,12 @@ def _former_names() -> Iterator[str]:
 
 def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     own = typer.Context(command, info_name=name, parent=context)
-    usage = " ".join(command.collect_usage_pieces(own))
-    yield from [f"### {name}", "", command.help.strip(), "", f"    raftctl {name} {usage}", ""]
+    yield from [f"### {name}", "", command.help.strip(), ""]
     times = [record for record in options_of(command, own, GLOBAL_PANEL) if record[0].startswith(f"--{TIMEOUT_NAME} ")]
-    parts = [record for record in times if record[1] not in {TimeoutMeaning().help, TimeoutMeaning(None).help}]
-    yield from _table([*arguments_of(command, own), *options_of(command, own, None), *parts])
-    yield from ["```console", f"$ {example_of(name)}", "```", ""]
+    parts = [record for record in times if record[1] not in USUAL_TIMEOUT_HELP]
+    yield from _listed([*arguments_of(command, own), *options_of(command, own, None), *parts])
+    if example_of(name) != f"raftctl {name}":
+        yield from [f"Example: `{example_of(name)}`", ""]
 
 
 def without_notation(record: tuple[str, str]) -> tuple[str, str]:
@@ -123,8 +125,7 @@ def options_of(command: Any, context: Any, panel: str | None) -> list[tuple[str,
     ]
 
 
-def _table(records: list[tuple[str, str]]) -> Iterator[str]:
+def _listed(records: list[tuple[str, str]]) -> Iterator[str]:
     if records:
-        yield from ["| option | meaning |", "|---|---|"]
-        yield from (f"| `{left.replace('|', chr(92) + '|')}` | {' '.join(right.split())} |" for left, right in records)
+        yield from (f"- `{name}`: {' '.join(text.split())}".removesuffix(": ") for name, text in records)
         yield ""

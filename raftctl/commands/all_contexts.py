@@ -107,7 +107,7 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
         context=name,
         condition=health.condition,
         cluster=observed.cluster or None,
-        leader=observed.leader.node_id if observed.leader is not None else None,
+        leader=observed.leader_id,
         voters=observed.quorum.voters,
         reachable=observed.quorum.reachable,
         failure_tolerance=observed.quorum.tolerance,

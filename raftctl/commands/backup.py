@@ -228,7 +228,10 @@ def verify(
     backup_save.name_left_out(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
-    session.output.show("backup", {**summary.data, "recorded": recording.is_recorded}, view, names=[summary.sha256])
+    changed = record if session.flags.dry_run else recording.is_recorded
+    session.output.show(
+        "backup", {**summary.data, "recorded": recording.is_recorded, "changed": changed}, view, names=[summary.sha256]
+    )
 
 
 def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:

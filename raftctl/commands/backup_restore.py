@@ -10,7 +10,7 @@ import typer
 from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
 from raftctl.actions.perform import approve
-from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command
+from raftctl.advice import FILE, HOST, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.config.settings import Engine
@@ -66,12 +66,9 @@ def restore(
             raise usage("pass either a snapshot file or --from-survivor", hint)
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
-    if from_survivor or (driver, etcdutl, bump_revision) != (None, None, None):
-        message = "--from-survivor, --driver, --etcdutl and --bump-revision work only with etcd"
-        raise usage(message, Advice("if a raft_engine cluster has lost its quorum", Command("recover plan", REPORT)))
     if file is None or not member:
         raise usage(f"missing {'option --member' if file else 'argument FILE'}", Command("backup restore", FILE, member=URL))
-    require_file(file, "restore")
+    require_file(file)
     choose_context(session, urls_of(member))
     members = ask_members(session, member)
     plan = plan_restore(session, file, members)
@@ -95,4 +92,4 @@ def restore(
     message = f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"
     data = {"cluster": plan.cluster, "cluster_id": plan.cluster_id, "voters": voters, "restored_earlier": plan.has_begun}
     view: list[Part] = [message, *([Advice("to add more nodes", Command("member add", HOST))] if len(voters) == 1 else [])]
-    session.output.show("new-cluster", data, view, names=[plan.cluster_id])
+    session.output.show("new-cluster", data | {"changed": not plan.has_begun}, view, names=[plan.cluster_id])

@@ -112,6 +112,7 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
     names = [name for keys in skipped for name in keys.names]
     count = sum(keys.count for keys in skipped)
     data = {**plan.details, "written": writer.written, "deleted": writer.deleted, "skipped": names, "skipped_count": count}
+    data["changed"] = bool(writer.written or writer.deleted)
     view = [
         f"restored: {counted(writer.written, 'key')}{f', deleted: {writer.deleted:,}' if writer.deleted else ''}",
         *([raced.line("skipped (changed by a client in the meantime)")] if raced.count else []),

@@ -12,10 +12,7 @@ import typer
 from raft_engine.common.token_lines import ROLES
 from raftctl.config.environment import is_on
 from raftctl.config.file import read_config
-from raftctl.config.paths import path_of
-from raftctl.config.settings import Engine, Flags
-from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import TOKENS_FILE, read_lines
+from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.errors import CtlError
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
@@ -71,10 +68,11 @@ def complete_roles(incomplete: str) -> list[str]:
 
 def complete_tokens(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the names in the tokens file, or its ids if no name fits."""
+    from raftctl.credentials.folder_choice import choose_folder  # noqa: PLC0415 (loads cryptography)
+
     try:
-        lines = read_lines(path_of(str(ctx.params.get("directory") or FOLDER), "--dir") / TOKENS_FILE)
+        clients = choose_folder(Settings(Flags(context=_typed(ctx, "context"))), ctx.params.get("directory")).tokens()
     except CtlError:
         return []
-    clients = [line for _text, line in lines if line is not None]
     names = {line.name for line in clients if line.name.startswith(incomplete)}
     return sorted(names or {line.id for line in clients if line.id.startswith(incomplete)})

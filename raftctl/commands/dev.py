@@ -1,7 +1,9 @@
-"""dev up, status, down: a local cluster to experiment with."""
+"""dev up, status, stop, start, down: a local cluster to experiment with."""
 
 from __future__ import annotations
 
+from contextlib import closing
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -10,11 +12,16 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.health import Condition, health_of
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http_types import Tls
-from raftctl.cluster.observation import Observation
+from raftctl.client.interface import ClusterClient
+from raftctl.cluster.node_hosts import parse_node
+from raftctl.cluster.observation import NodeReport, Observation
+from raftctl.cluster.states import Flow
+from raftctl.commands.completers import complete_nodes
 from raftctl.commands.options import DirOption
 from raftctl.config.editing import add_context, remove_context
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive
+from raftctl.config.settings import Engine
 from raftctl.errors import CtlError
 from raftctl.local_cluster import BASE_PORT, CONTEXT, Sandbox, sandbox_path
 from raftctl.output.render import Part
@@ -22,6 +29,9 @@ from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
 from raftctl.text import counted, node_list
 from raftctl.views.cluster import cluster_data, headline, status_table
+
+_Node = Annotated[str, typer.Argument(metavar="NODE", help="Node id.", autocompletion=complete_nodes)]
+"""A node as text, because the session would look for it in the cluster of the current context."""
 
 
 def up(
@@ -65,7 +75,13 @@ def up(
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
     text = f"context {CONTEXT} is current" if current else _not_current()
     page = f"status page: {observed.nodes[0].management}/"
-    data = {"directory": str(path), "context": CONTEXT, "current": current, **cluster_data(observed)}
+    data = {
+        "directory": str(path),
+        "context": CONTEXT,
+        "current": current,
+        "changed": bool(started),
+        **cluster_data(observed),
+    }
     view: list[Part] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", page, text]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
@@ -82,24 +98,41 @@ def _started(numbers: list[int], nodes: int) -> str:
     return f"started {node_list(numbers)} (the others were running)" if numbers else "all nodes were already running"
 
 
+def _client(session: Session, sandbox: Sandbox) -> closing[ClusterClient]:
+    """Return a client of the local cluster, whatever the engine and the credentials of the current context are."""
+    session.override_flags(engine=Engine.RAFT)
+    files = sandbox.client_files
+    return closing(session.client_of(sandbox.endpoints, Tls() if files is None else Tls(*files, always=True)))
+
+
 def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     """Return the cluster once it is healthy."""
-    files = sandbox.client_files
-    client = session.engine_at(sandbox.endpoints, Tls() if files is None else Tls(*files, always=True))
     observed = Observation(nodes=())
-    try:
+    with _client(session, sandbox) as client:
         while True:
             sandbox.check_alive()
             seen = client.observe()
             if not observed.nodes or not any(node.is_unknown for node in seen.nodes):
                 observed = seen  # a poll that the deadline cut short says less than the previous poll
-            if health_of(observed).condition is Condition.OK and sandbox.all_listen():
+            health = health_of(observed)
+            if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
+            _check_no_data_lost(observed)
             if any(status.fatal is not None for status in observed.statuses) or not session.deadline.again():
-                message = f"the nodes were started, but the cluster is not healthy: {_unhealthy(observed)}"
-                raise CtlError("not_observed", message, hint=_restart_hint(sandbox, observed))
-    finally:
-        client.close()
+                message = "the nodes were started, but the cluster is not healthy"
+                reasons = [check.measured for check in health.checks if check.condition is not Condition.OK]
+                raise CtlError("not_observed", message, reasons=reasons, hint=_restart_hint(sandbox, observed))
+
+
+def _check_no_data_lost(observed: Observation) -> None:
+    """Fail if waiting cannot help: the leader has fenced a node, or too few nodes have their data to elect a leader."""
+    lost = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
+    hint = Advice("if you have no copy of that data", Command("dev down", purge=True), "then", Command("dev up"))
+    if observed.leader is not None:
+        lost = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
+        hint = Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in lost))
+    if lost and (observed.leader is not None or 2 * len(lost) >= len(observed.membership.voters)):
+        raise CtlError("not_observed", f"the nodes are running, but {node_list(lost, 'has', 'have')} lost data", hint=hint)
 
 
 def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
@@ -110,10 +143,6 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
         doctor = Command("doctor", c=CONTEXT)
         return Advice("to find the cause", doctor, f"the logs are in {sandbox.directory}")
     return Advice(f"see the log: {logs}", "to restart all nodes", Command("dev down"), "then", Command("dev up"))
-
-
-def _unhealthy(observed: Observation) -> str:
-    return "; ".join(check.measured for check in health_of(observed).checks if check.condition is not Condition.OK)
 
 
 def _write_context(sandbox: Sandbox) -> bool:
@@ -127,31 +156,63 @@ def _write_context(sandbox: Sandbox) -> bool:
 def status(session: Session, directory: DirOption = None) -> None:
     """Show the processes of the local cluster."""
     sandbox = Sandbox.load(sandbox_path(directory))
-    items = [
-        {
-            "node": number,
-            "pid": node.pid if sandbox.running(number) else None,
-            "running": sandbox.running(number),
-            "management": sandbox.url(number),
-            "log": str(sandbox.log_path(number)),
-        }
-        for number, node in sandbox.state.nodes.items()
-    ]
-    rows: list[list[Cell | str]] = [
-        [
-            str(item["node"]),
-            Cell("running", Tone.GOOD) if item["running"] else Cell("stopped", Tone.BAD),
-            str(item["pid"] or "-"),
-            str(item["management"]),
-            str(item["log"]),
-        ]
-        for item in items
-    ]
+    items: list[dict[str, object]] = []
+    rows: list[list[Cell | str]] = []
+    for number, node in sandbox.state.nodes.items():
+        runs, url, log = sandbox.running(number), sandbox.url(number), str(sandbox.log_path(number))
+        pid = node.pid if runs else None
+        items.append({"node": number, "pid": pid, "running": runs, "management": url, "log": log})
+        process = Cell("running", Tone.GOOD) if runs else Cell("stopped", Tone.BAD)
+        rows.append([str(number), process, str(pid or "-"), url, log])
     table = Table(
         [Column("NODE", right=True), Column("PROCESS"), Column("PID", right=True), Column("MANAGEMENT"), Column("LOG")], rows
     )
     data = {"directory": str(sandbox.directory), "items": items}
     session.output.show("dev-status", data, [table], items=items, names=[item["node"] for item in items])
+
+
+def stop(session: Session, node: _Node, directory: DirOption = None) -> None:
+    """Stop the process of one node, to try out a failure."""
+    sandbox, number = _find(directory, node)
+    changed = sandbox.running(number)
+    if not session.flags.dry_run:
+        _stop(session, sandbox, [number])
+    _show_node(session, sandbox, number, "stopped", changed=changed)
+
+
+def start(session: Session, node: _Node, directory: DirOption = None) -> None:
+    """Start the process of one node, and wait until it answers."""
+    sandbox, number = _find(directory, node)
+    changed = not sandbox.running(number)
+    if not session.flags.dry_run:
+        with _client(session, sandbox) as client:
+            sandbox.start(number)
+            while not (sandbox.is_listening(number) and client.observe().status(number)):
+                sandbox.check_alive([number])
+                if not session.deadline.again():
+                    raise CtlError("not_observed", f"node {number} does not answer", hint=f"see {sandbox.log_path(number)}")
+    _show_node(session, sandbox, number, "started", changed=changed)
+
+
+def _find(directory: Path | None, typed: str) -> tuple[Sandbox, int]:
+    """Return the local cluster, and the id of one of its nodes."""
+    sandbox = Sandbox.load(sandbox_path(directory))
+    nodes = tuple(NodeReport(node_id=number, management=sandbox.url(number)) for number in sandbox.state.nodes)
+    sandbox.check_has(number := parse_node(typed, lambda: Observation(nodes=nodes)))
+    return sandbox, number
+
+
+def _show_node(session: Session, sandbox: Sandbox, number: int, state: str, *, changed: bool) -> None:
+    kind, verb = ("plan", "would be") if session.flags.dry_run else ("dev-node", "is")
+    data = {"node": number, "changed": changed, "data_directory": str(sandbox.data_path(number))}
+    text = f"node {number} {verb if changed else 'was already'} {state}; its data is in {sandbox.data_path(number)}"
+    session.output.show(kind, data, [text], names=[number])
+
+
+def _stop(session: Session, sandbox: Sandbox, numbers: list[int]) -> None:
+    for number in numbers:
+        if not sandbox.stop(number):
+            session.output.warn(f"node {number} did not exit in time and was killed; see the log")
 
 
 def down(
@@ -166,17 +227,13 @@ def down(
     except CtlError as error:
         if error.code != "not_found_here":
             raise
-        session.output.show("dev", {"stopped": [], "purged": False}, [f"nothing to stop: {error.message}"])
+        session.output.show("dev", {"stopped": [], "purged": False, "changed": False}, [f"nothing to stop: {error.message}"])
         return
     running = [number for number in sandbox.state.nodes if sandbox.running(number)]
     if session.flags.dry_run:
         _show_plan_of_down(session, sandbox, running, purge=purge)
         return
-    killed = [number for number in running if not sandbox.stop(number)]
-    if killed:
-        session.output.warn(
-            f"{node_list(killed, 'did not exit in time and was', 'did not exit in time and were')} killed; see the log"
-        )
+    _stop(session, sandbox, running)
     text = f"stopped {counted(len(running), 'node')}" if running else "no node was running"
     if purge:
         sandbox.purge()
@@ -184,7 +241,9 @@ def down(
         if entry is not None and entry.sandbox == str(sandbox.directory):
             remove_context(CONTEXT)
         text += f"; removed {sandbox.directory}"
-    session.output.show("dev", {"stopped": running, "purged": purge}, [text], names=running)
+    session.output.show(
+        "dev", {"stopped": running, "purged": purge, "changed": purge or bool(running)}, [text], names=running
+    )
 
 
 def _show_plan_of_down(session: Session, sandbox: Sandbox, running: list[int], *, purge: bool) -> None:
@@ -192,4 +251,6 @@ def _show_plan_of_down(session: Session, sandbox: Sandbox, running: list[int], *
     lines = [f"would stop {node_list(running)}" if running else "no node is running"]
     if purge:
         lines.append(f"would remove {removes} with all data of its nodes, and its context")
-    session.output.show("plan", {"stop": running, "purge": purge, "remove": removes}, lines, names=running)
+    session.output.show(
+        "plan", {"stop": running, "purge": purge, "remove": removes, "changed": purge or bool(running)}, lines, names=running
+    )

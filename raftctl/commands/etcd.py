@@ -10,11 +10,9 @@ from raftctl.actions.action import Plan
 from raftctl.actions.etcd import space as etcd_space
 from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
 from raftctl.actions.perform import approve, perform
-from raftctl.advice import FILE, Advice, Command, Hint, N, see
-from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.advice import FILE, Advice, Command
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.commands.options import node_option
-from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -25,25 +23,13 @@ _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
 
 
-def client_of(session: Session, instead: Hint) -> EtcdClient:
-    """Return the client of etcd. `instead` says what to do on a cluster of raft_engine.
-
-    Raises:
-        CtlError: `not_supported` if the cluster runs raft_engine.
-    """
-    if session.settings.engine is not Engine.ETCD:
-        raise CtlError("not_supported", "this command is for etcd clusters", hint=instead)
-    return session.etcd
-
-
 @timeout_means(_REWRITTEN_WITHIN_S)
 def compact(
     session: Session,
     upto: Annotated[int, typer.Option("--upto", min=1, metavar="REVISION", help="Oldest revision to keep.")],
 ) -> None:
     """Delete the history of etcd's keys before a revision."""
-    client = client_of(session, Advice("to delete log entries that a snapshot covers", Command("purge-log", upto=N)))
-    perform(session, [etcd_space.compact(client, session.observe_with_leader(), upto)])
+    perform(session, [etcd_space.compact(session.etcd, session.observe_with_leader(), upto)])
 
 
 @timeout_means(_REWRITTEN_WITHIN_S)
@@ -61,18 +47,17 @@ def defragment(
 
     A member serves no requests while it is defragmented.
     """
-    client = client_of(session, "raft_engine needs no defragmentation")
     least = None if threshold is None else etcd_space.Threshold.parse(threshold)
     observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
     if node is None and observed.membership.learners:
         session.output.note(
             f"{node_list(observed.membership.learners, 'is', 'are')} skipped, because etcd does not defragment learners"
         )
-    if actions := etcd_space.defragment(client, observed, node, least):
+    if actions := etcd_space.defragment(session.etcd, observed, node, least):
         perform(session, actions)
     else:
         text = f"nothing to do: no member that answers has {printable(threshold or '')} of unused space"
-        session.output.show("actions", {"items": []}, [text], items=[], names=[])
+        session.output.show_items("actions", [], [text], names=[])
 
 
 def clear_alarms(session: Session) -> None:
@@ -80,8 +65,7 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    client = client_of(session, Advice("an alarm of raft_engine clears by itself when its cause is fixed", see("doctor")))
-    perform(session, [etcd_space.clear_alarms(client, session.observe_with_leader())])
+    perform(session, [etcd_space.clear_alarms(session.etcd, session.observe_with_leader())])
 
 
 @timeout_means(_SAVED_WITHIN_S)
@@ -91,7 +75,6 @@ def save_snapshot(
     node: Annotated[int | None, node_option("Member that takes the snapshot; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
-    client = client_of(session, Command("backup save", FILE))
     path = snapshot_path(file)
     observed = session.observe_with_leader()
     chosen = source_of(observed, node).node_id
@@ -99,7 +82,7 @@ def save_snapshot(
     plan = Plan(name="save_snapshot", what=what, cluster=observed.cluster, tier=Tier.MILD, node=chosen, details=details)
     if not approve(session, plan):
         return
-    size, sha256 = save(client.snapshot_pieces(chosen), path)
+    size, sha256 = save(session.etcd.snapshot_pieces(chosen), path)
     text = f"saved a snapshot of node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])

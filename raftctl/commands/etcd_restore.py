@@ -126,7 +126,7 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
     Raises:
         CtlError: `usage` if the file is in use; `damaged` if the file is not an intact snapshot.
     """
-    require_file(file, "restore")
+    require_file(file)
     with opened(file) as (stream, name):
         path = Path(name).absolute()
         if not is_snapshot(stream):
@@ -153,16 +153,10 @@ def _remembered(session: Session) -> dict[int, Member]:
     """Return the voters that the context has last seen."""
     settings = session.settings
     known = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
-    return (
-        {
-            node: Member(
-                node, settings.node(node).member or "", peers, tuple(url for url, at in known.nodes.items() if at == node)
-            )
-            for node, peers in known.peers.items()
-        }
-        if known
-        else {}
-    )
+    if known is None:
+        return {}
+    urls = {node: tuple(url for url, at in known.nodes.items() if at == node) for node in known.peers}
+    return {node: Member(node, settings.node(node).member or "", peers, urls[node]) for node, peers in known.peers.items()}
 
 
 def _completed(session: Session, members: Sequence[Member], pod: Mapping[str, str]) -> Iterator[Member]:

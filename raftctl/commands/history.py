@@ -44,11 +44,9 @@ def history(
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
     now = datetime.now(UTC)
-    begin = (
-        ""
-        if since is None
-        else (now - timedelta(seconds=min(parse_duration(since, "--since"), now.timestamp()))).isoformat()
-    )
+    begin = ""
+    if since is not None:
+        begin = (now - timedelta(seconds=min(parse_duration(since, "--since"), now.timestamp()))).isoformat()
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     for node, log in logs.found.items():

@@ -6,6 +6,8 @@ import base64
 import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +16,7 @@ import typer
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.advice import KEY, Advice, Command, Placeholder
+from raftctl.client.interface import find_key
 from raftctl.cluster.models import WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument
 from raftctl.config.paths import path_of
@@ -48,26 +51,24 @@ def put(
     if if_absent and if_revision is not None:
         raise usage("--if-absent and --if-revision are mutually exclusive")
     data = _value(value, file)
-    request_id = str(uuid.uuid4())
     if session.flags.dry_run:
         session.output.show(
             "plan", {"key": key, "bytes": len(data)}, [f"would write {len(data)} bytes to {key}"], names=[key]
         )
         return
     _check_cluster_name(session)
-    reply = _written(
-        session,
-        key,
-        lambda: session.client.kv_put(typed_bytes(key), data, revision=if_revision, create=if_absent, request_id=request_id),
-    )
-    _show_write(session, key, "written", reply)
+    send = partial(session.client.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent)
+    _write(session, key, "written", send)
 
 
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
-    request_id = str(uuid.uuid4())
     if session.flags.dry_run:
-        session.output.show("plan", {"key": key}, [f"would delete {key}"], names=[key])
+        is_there = True
+        with suppress(CtlError):  # this plan needs no cluster
+            is_there = find_key(session.client, typed_bytes(key), "linearizable") is not None
+        text = f"would delete {key}" + ", but there is no such key" * (not is_there)
+        session.output.show("plan", {"key": key, "changed": is_there}, [text], names=[key])
         return
     _check_cluster_name(session)
     if if_revision is None and read_key(session, typed_bytes(key)) is None:
@@ -76,10 +77,7 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
             session.output.note(Advice("to delete all keys with this prefix", Command("kv delete", prefix=prefix)))
         return
-    reply = _written(
-        session, key, lambda: session.client.kv_delete(typed_bytes(key), revision=if_revision, request_id=request_id)
-    )
-    _show_write(session, key, "deleted", reply)
+    _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
 
 
 @timeout_means(_TRY_FOR_S)
@@ -95,13 +93,7 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     if session.output.for_people:
         session.output.raw(found.value)
         return
-    data = {
-        "key": key,
-        "value_base64": base64.b64encode(found.value).decode(),
-        "value": _text(found.value),
-        "revision": found.revision,
-    }
-    session.output.show("kv", data, [], names=[key])
+    session.output.show("kv", _data(key, found.value, found.revision), [], names=[key])
 
 
 @timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
@@ -149,18 +141,16 @@ def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page
     if for_people:
         keys, values = _texts([row[0] for row in rows]), _texts([row[1] for row in rows])
         return Page(rows=list(zip(keys, [str(row[2]) for row in rows], values, strict=True)))
-    return Page(
-        [
-            {
-                "key": key.decode("utf-8", "replace"),
-                "value_base64": _base64(value),
-                "value": _text(value),
-                "revision": revision,
-            }
-            | ({"key_base64": _base64(key)} if _text(key) is None else {})
-            for key, value, revision in rows
-        ]
-    )
+    return Page([_item(*row) for row in rows])
+
+
+def _item(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+    item = _data(key.decode("utf-8", "replace"), value, revision)
+    return item | {"key_base64": _base64(key)} if _text(key) is None else item
+
+
+def _data(key: str, value: bytes, revision: int) -> dict[str, object]:
+    return {"key": key, "value_base64": _base64(value), "value": _text(value), "revision": revision}
 
 
 def _texts(some: Sequence[bytes]) -> list[str]:
@@ -194,11 +184,11 @@ def _value(value: str | None, file: Path | None) -> bytes:
         raise usage(f"{file or 'standard input'} cannot be used as a value: {error.strerror}") from error
 
 
-def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> WriteReply:
-    """Return the reply to a write. If its outcome is unknown, the error says how to check."""
+def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply]) -> None:
+    """Send a write under one request id, and show the result. If its outcome is unknown, the error says how to check."""
     session.changes.check_with = Command("kv get", key)
     try:
-        reply = until_decided(session, attempt)
+        reply = until_decided(session, partial(send, request_id=str(uuid.uuid4())))
     except CtlError as error:
         if error.code == "unclear_answer":
             error.add_hint("then check with", session.changes.check_with)
@@ -207,10 +197,6 @@ def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> W
             raise CtlError(error.code, error.message, hint=hint, status=error.status, leader=error.leader) from error
         raise
     session.changes.seen()
-    return reply
-
-
-def _show_write(session: Session, key: str, verb: str, reply: WriteReply) -> None:
     data = {"key": key, "revision": reply.revision, "log_id": reply.log_id, "changed": True, "observed": True}
     cluster = f" of cluster {printable(session.client.cluster)}" if session.client.cluster else ""
     session.output.show("kv-write", data, [f"{verb}: {printable(key)} (revision {reply.revision}{cluster})"], names=[key])

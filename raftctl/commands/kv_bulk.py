@@ -80,6 +80,7 @@ def delete(
             what=f"delete {counted(doomed.count, 'key')} in cluster {printable(cluster)}",
             cluster=cluster,
             tier=Effect(deleted=doomed.count).tier,
+            has_work=doomed.count > 0,
             findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
             steps=_lines({"deleted": doomed, _LEFT_OUT: own}),
             details={"prefix": prefix, "deleted": doomed.count, "keys": doomed.names},
@@ -194,6 +195,7 @@ def import_keys(
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
+            has_work=changes.count > 0,
             findings=[_whole_export(session, seen, name)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
@@ -213,7 +215,7 @@ def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
         if seen.is_cut
         else "the export is complete"
     )
-    hint = "export the keys again; to import this part anyway, add --override whole-export"
+    hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
     return finding("whole-export", not seen.is_cut, measured, "a complete export", hint=hint, overridable=True)
 
 
@@ -249,5 +251,5 @@ def _report(session: Session, writer: KeyWriter, done: str, remarks: list[str], 
         f"{done}: {counted(count, 'key')}",
         *(f"  {line}" for line in _lines({"skipped (changed by a client in the meantime)": raced}) + remarks),
     ]
-    data = {done: count, "skipped": raced.names, "skipped_count": raced.count, **fields}
+    data = {done: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
     session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])

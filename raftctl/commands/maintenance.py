@@ -4,6 +4,7 @@ brings back an engine that was left stopped.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -19,6 +20,7 @@ from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
 from raftctl.runbook.builtin.drain import Drain, DrainParams
 from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
+from raftctl.runbook.builtin.rolling_reboot import RollingReboot
 from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart, restart_order
 from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
@@ -45,8 +47,6 @@ def drain(
     On etcd, the member can be elected again at any time.
     """
     if session.settings.engine is Engine.ETCD:
-        if undo:
-            raise usage("--undo: etcd cannot keep a member from becoming leader, so there is nothing to undo")
         perform(session, [etcd_members.drain(session, session.observe_with_leader(), node)])
         session.output.note(f"etcd can elect node {node} again at any time, so stop it soon")
         return
@@ -72,10 +72,13 @@ def rolling_restart(
             "--driver",
             metavar="DRIVER",
             help="How to restart each node. The driver http restarts only the engine, which reads node.toml again. "
-            "The drivers local, command and manual restart the process, "
+            "The drivers ssh, local, command and manual restart the process, "
             "as an upgrade requires. Default: from the context, else http (manual on etcd).",
         ),
     ] = None,
+    reboot: Annotated[
+        bool, typer.Option("--reboot", help="Reboot each machine with the driver ssh; --timeout then defaults to 15m.")
+    ] = False,
 ) -> None:
     """Restart all nodes one at a time, the leader last.
 
@@ -83,26 +86,15 @@ def rolling_restart(
     An upgrade needs a driver that restarts the process: see --driver.
     """
     with reporting(session):
-        _restart(session, only, driver)
-
-
-def _restart(session: Session, only: list[str] | None, driver: str | None) -> None:
-    if session.settings.engine is Engine.ETCD:
-        chosen = [session.node_id(text) for text in only or []]
-        drivers = {
-            node: member_driver(session, node, driver, wipes=False) for node in restart_order(session.observe(), chosen)
-        }
-        start(session, EtcdRestart(RestartParams(only=chosen, drivers=drivers, timeout_s=session.timeout_s)))
-        return
-    nodes = [_node_id(text) for text in only or []]
-    drivers = {node: driver_name(session, node, driver) for node in restart_order(session.observe(), nodes)}
-    start(session, RollingRestart(RestartParams(only=nodes, drivers=drivers, timeout_s=session.timeout_s)))
-
-
-def _node_id(text: str) -> int:
-    if not text.isdecimal() or int(text) < 1:
-        raise usage(f"--only {text}: not a node id", "repeat --only for each node")
-    return int(text)
+        nodes, is_etcd = [session.node_id(text) for text in only or []], session.settings.engine is Engine.ETCD
+        if reboot and driver not in {None, "ssh"}:
+            raise usage("--reboot needs the driver ssh", "leave out --driver, or reboot by hand with --driver manual")
+        choose = partial(member_driver, wipes=False) if is_etcd else driver_name
+        order = restart_order(session.observe(), nodes)
+        drivers = {node: "ssh" if reboot else choose(session, node, driver) for node in order}
+        timeout_s = session.settings.timeout_s(_CATCH_UP_S) if reboot else session.timeout_s
+        kind = EtcdRestart if is_etcd else RollingReboot if reboot else RollingRestart
+        start(session, kind(RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)))
 
 
 @timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up")

@@ -16,7 +16,6 @@ from raftctl.actions.perform import perform, perform_in_turn
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.etcd import client_of
 from raftctl.commands.member_addresses import ask_member, ask_members
 from raftctl.commands.options import NodeArgument, NodesArgument
 from raftctl.config.settings import Engine
@@ -37,12 +36,10 @@ def add(
     member afterwards with the options that are printed.
     """
     if session.settings.engine is Engine.ETCD:
-        if voter or len(member) > 1:
+        if len(member) > 1:
             hint = Advice("add one member and start it, then", Command("member promote", NODE))
-            raise usage(
-                "etcd can add only one learner at a time, and that member must be started before it is promoted", hint
-            )
-        perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member[0])])
+            raise usage("etcd can add only one learner at a time", hint)
+        perform(session, [etcd_members.add(session.etcd, session.observe_with_leader(), member[0])])
         return
     members = ask_members(session, member)
     planned = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())

@@ -18,6 +18,7 @@ from raftctl.advice import Advice
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import endpoint_url, with_port
+from raftctl.config.node_number import id_in
 from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -45,12 +46,12 @@ def _parse(text: str) -> _Named:
     with suppress(CtlError):
         if not equals:
             return _Named(_with_port(node))
-        if node.isdecimal() and int(node) > 0:
+        if number := id_in(node):
             if comma and host and port.isdecimal() and endpoint_url(url):
-                return _Named(url, int(node), raft)
+                return _Named(url, number, raft)
             # A typed port would be ambiguous: it could be the raft port or the management port.
             if not comma and (url := _with_port(raft)) != raft:
-                return _Named(url, int(node))
+                return _Named(url, number)
     hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
     raise usage(f"{text!r} is not the address of a node", hint)
 

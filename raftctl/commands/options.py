@@ -16,10 +16,10 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from raft_engine.common.quantities import whole_number
 from raftctl.advice import Command, see
 from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
+from raftctl.config.node_number import parse_number
 from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
 from raftctl.deadline import timeout_meaning_of
 from raftctl.errors import usage, without_passwords
@@ -61,7 +61,10 @@ DirOption = Annotated[
     ),
 ]
 CertDirOption = Annotated[
-    Path | None, typer.Option("--dir", metavar="DIR", help="Directory of the certificates; default: certs.")
+    Path | None,
+    typer.Option(
+        "--dir", metavar="DIR", help="Directory of the certificates; default: the context's with -c, otherwise certs."
+    ),
 ]
 DaysOption = Annotated[
     int | None,
@@ -215,7 +218,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
     if len(nodes) == 1:
         own += _other_form(nodes[0], may_be_argument=not subcommands(path) and not any(map(_is_argument, own)))
-    return _with_signature(command, [_CONTEXT, *own, *_common_of(function)], function)
+    common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
+    return _with_signature(command, [_CONTEXT, *own, *common], function)
 
 
 def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
@@ -264,11 +268,6 @@ def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspe
     return [inspect.Parameter(_OTHER_FORM, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)]
 
 
-def _common_of(function: Callable[..., None]) -> list[inspect.Parameter]:
-    """Return the common options, with what `--timeout` means for this command."""
-    return [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
-
-
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
     kind, option = parameter.annotation.__origin__, copy.copy(parameter.annotation.__metadata__[0])
     option.help = timeout_meaning_of(function).help
@@ -292,19 +291,6 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
         elif option.parser is None:
             option.parser = functools.partial(parse_number, least=option.min, most=option.max)
     return parameter.replace(annotation=Annotated[kind, option])
-
-
-def parse_number(text: str | int, *, least: float | None, most: float | None) -> int:
-    """Return a whole number as it was typed.
-
-    Raises:
-        ValueError: The text is not a whole number, or the number is out of range.
-    """
-    number = whole_number(str(text))
-    if (least is not None and number < least) or (most is not None and number > most):
-        bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)
-        raise ValueError(f"{text} is out of range: {' and '.join(bounds)}")
-    return number
 
 
 def _with_signature(

@@ -13,7 +13,9 @@ from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
+from raftctl.config.reading import as_argument_error
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
@@ -53,9 +55,9 @@ def _reasons(given: list[str]) -> dict[int, str]:
     reasons: dict[int, str] = {}
     for text in given:
         node, equals, why = text.partition("=")
-        if not node.isdecimal() or int(node) < 1 or not equals or not why.strip():
-            raise usage(f"--lost {text}: expected NODE=WHY", 'give a reason, as in --lost 2="disk destroyed"')
-        reasons[int(node)] = why.strip()
+        if (number := id_in(node)) is None or not equals or not why.strip():
+            raise usage(f"--lost {text}: expected NODE=WHY", 'give an id and a reason, as in --lost 2="disk destroyed"')
+        reasons[number] = why.strip()
     return reasons
 
 
@@ -130,11 +132,7 @@ def read_plan(name: str) -> RecoveryPlan:
             plan.
     """
     try:
-        with path_of(name, "PLAN", code="usage").open("rb") as file:
+        with as_argument_error(name, Advice("to write it", _PLAN)), path_of(name, "PLAN", code="usage").open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))
-    except FileNotFoundError as error:
-        raise CtlError("not_found_here", f"there is no file {name}", hint=Advice("to write it", _PLAN)) from error
-    except OSError as error:
-        raise CtlError("usage", f"{name} cannot be read: {error.strerror}") from error
     except UnreadablePlanError as error:
         raise usage(f"{name}: {error}", Advice("create it again", _PLAN)) from error

@@ -32,7 +32,7 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
     view += [session.output.prose(_kept(at, one)) for at, one in found if one.kept]
     items = _items(found)
-    session.output.show("retired", {"items": items}, view, items=items, names=[one.name for _, one in found])
+    session.output.show_items("retired", items, view, names=[one.name for _, one in found])
 
 
 @timeout_means(60.0, "Time limit for each directory")
@@ -66,6 +66,7 @@ def remove(
         what=f"delete {amount} in cluster {printable(observed.cluster)}",
         cluster=observed.cluster,
         tier=Effect(deleted=len(chosen)).tier,
+        has_work=bool(chosen),
         findings=rules if chosen else (),
         steps=[*(f"node {at}: delete {printable(one.name)}" for at, one in chosen), *kept],
         details={"items": _items(chosen)},

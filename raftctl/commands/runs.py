@@ -1,4 +1,9 @@
-"""runs list, show, resume, abort, export: runbooks that have run."""
+"""runs list, show, resume, abort, export: runbooks that have run.
+
+A resumed run whose next check fails exits with code 5. But if it has left a node stopped, it is rolled back,
+because the cluster may need that node. An abort leaves a node as it is if the node has been removed meanwhile,
+or has lost the directory that the run was working on.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +44,10 @@ def list_runs(session: Session) -> None:
     items = [
         {
             "run": run.run_id,
-            "command": run.began.get("command"),
-            "cluster": run.began.get("cluster"),
-            "node": run.began.get("node"),
-            "began": run.began.get("at"),
+            "command": run.began.command or None,
+            "cluster": run.began.cluster or None,
+            "node": run.began.node,
+            "began": run.began_at,
             "outcome": run.outcome,
             "resumable": run.outcome in RESUMABLE and bool(run.records) and run.broken_at is None,
             "intact": run.broken_at is None,
@@ -63,7 +68,7 @@ def list_runs(session: Session) -> None:
     view = (
         [Table([Column(title, spare={"BEGAN": 2, "COMMAND": 1}.get(title, 0)) for title in titles], rows)] if items else []
     )
-    session.output.show("runs", {"items": items}, view, items=items, names=[item["run"] for item in items])
+    session.output.show_items("runs", items, view, names=[item["run"] for item in items])
 
 
 def show(session: Session, run: RunArgument) -> None:
@@ -96,8 +101,8 @@ def show(session: Session, run: RunArgument) -> None:
         "records": list(found.records),
     }
     began = found.began
-    of_node = "" if began.get("node") is None else f" of node {began['node']}"
-    head = f"{found.run_id}: {began.get('command')}{of_node}, cluster {began.get('cluster')}: {found.outcome}"
+    of_node = "" if began.node is None else f" of node {began.node}"
+    head = f"{found.run_id}: {began.command}{of_node}, cluster {began.cluster}: {found.outcome}"
     table = Table([Column(title) for title in ("AT", "EVENT", "STEP", "WHAT")], rows)
     end = (
         f"The journal is intact. Its last digest is {found.head}." if found.broken_at is None else "The journal was CHANGED."
@@ -155,6 +160,7 @@ def export(
         "file": str(to) if to is not None else None,
         "bytes": len(data),
         "sha256": digest,
+        "changed": to is not None,
         "head_sha256": found.head,
         "records": list(found.records),
     }
@@ -173,7 +179,7 @@ def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | No
     fields = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
     where = "standard output" if to is None else str(to)
     view = [f"would write {len(found.records)} records, {size} bytes, to {where}", "Nothing was done: --dry-run."]
-    session.output.show("plan", fields, view, names=[found.run_id])
+    session.output.show("plan", fields | {"changed": to is not None}, view, names=[found.run_id])
 
 
 def _is_file(run: str) -> bool:
@@ -217,16 +223,16 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
         CtlError: `declined` if the operator says no; `confirmation_needed` if the operator cannot be asked.
     """
     began = copy.began
-    what = f"{began.get('command')} on cluster {began.get('cluster')}"
-    session.output.note(printable(f"{copy.run_id} was started on another machine: {what}, by {began.get('operator')}"))
+    what = f"{began.command} on cluster {began.cluster}"
+    session.output.note(printable(f"{copy.run_id} was started on another machine: {what}, by {began.operator}"))
     for command in _commands_in(copy):
         session.output.note(f"  the runbook runs: {printable(command)}")
-    session.confirm(Tier.MODERATE, printable(f"continue {copy.run_id}, {what}"), str(began.get("cluster")))
+    session.confirm(Tier.MODERATE, printable(f"continue {copy.run_id}, {what}"), began.cluster)
 
 
 def _commands_in(run: RunFile) -> list[str]:
     try:
-        return runbook_of(run.began).commands(str(run.began.get("cluster")))
+        return runbook_of(run.began).commands(run.began.cluster)
     except CtlError:  # such a run is refused before its first step
         return []
 
@@ -236,7 +242,7 @@ def _its_session(session: Session, file: RunFile) -> Session:
 
     The session uses the context with which the run began, unless the user names another context or endpoint.
     """
-    context = file.began.get("context")
+    context = file.began.context
     flags = session.flags
     if flags.context or flags.endpoint or context not in read_config().contexts or context == session.settings.context_name:
         return session

@@ -22,7 +22,7 @@ def list_snapshots(session: Session) -> None:
     columns = [Column("NODE", right=True), Column("SNAPSHOT"), Column("ENTRIES SINCE", right=True)]
     columns += [Column("LOG BEGINS", right=True), Column("STATE BYTES", right=True), Column("NOTE")]
     names = [item["last_log_id"] for item in items if item["last_log_id"] is not None]
-    session.output.show("snapshots", {"items": items}, [Table(columns, rows)], items=items, names=names)
+    session.output.show_items("snapshots", items, [Table(columns, rows)], names=names)
     if not observed.statuses:
         raise no_answer_error(observed)
 
@@ -31,9 +31,8 @@ def _item(node: NodeReport) -> dict[str, object]:
     """Return the JSON item of a node. `log_begins` is the index of the first entry that was not purged."""
     status = node.status
     if status is None:
-        error = node.error.detail if node.error is not None else "no answer"
         known: dict[str, object] = dict.fromkeys(("last_log_id", "entries_since", "log_begins", "state_bytes", "building"))
-        return {"node": node.node_id, **known, "error": error}
+        return {"node": node.node_id, **known, "error": node.why_no_status}
     return {
         "node": node.node_id,
         "last_log_id": status.snapshot.as_argument if status.snapshot is not None else None,

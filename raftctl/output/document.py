@@ -62,6 +62,15 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
     return filled(plain, []) if found else plain
 
 
+def with_changed(plain: dict[str, Any]) -> dict[str, Any]:
+    """Return the plan or result of a command that may change something, with the field `changed`.
+
+    A command that has nothing to do sets the field itself. A list is changed if one of its items is.
+    """
+    parts = [plain] if "changed" in plain else plain.get("items", [plain])
+    return plain | {"changed": any(part.get("changed", True) for part in parts)}
+
+
 def document(kind: str, context: str | None, plain: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
     """Return the document for stdout. `plain` is the result of `with_advice`."""
     former = FORMER_NAMES.get(kind.removesuffix("s"))

@@ -42,6 +42,11 @@ def check_name(settings: Settings, cluster: str) -> None:
         )
 
 
+def is_interactive(settings: Settings) -> bool:
+    """Return whether a person is asked to confirm plans. Only then may a plan offer more than was typed."""
+    return not settings.flags.yes and settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster: str) -> None:
     """Return if the action is confirmed. `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
 
@@ -55,24 +60,25 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
     missing = ["--yes"] * (not flags.yes) + [f"--confirm {cluster}"] * (needs_name and flags.confirm is None)
     if tier is Tier.MILD or not missing:
         return
-    if flags.yes or not (settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()):
+    if not is_interactive(settings):
         given = "--yes" if flags.yes else f"--confirm {cluster}" if needs_name and flags.confirm else ""
         why = f"and {given} alone is not enough" if given else "and there is no terminal to ask on"
         raise CtlError("confirmation_needed", f"confirmation is needed to {action}, {why}", hint=f"add {' '.join(missing)}")
     question = f"{action[:1].upper()}{action[1:]}?"
-    if not needs_name and _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
+    if needs_name:
+        if _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster:
+            raise CtlError("declined", "that is not the name of the cluster", unchanged=True)
+    elif _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
         raise CtlError("declined", "not confirmed", unchanged=True)
-    if (
-        needs_name
-        and _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster
-    ):
-        raise CtlError("declined", "that is not the name of the cluster", unchanged=True)
 
 
 def _answer(output: Output, prompt: str) -> str:
     sys.stderr.write(output.tone(folded(prompt, terminal_columns(sys.stderr) - len(" yes "), ""), Tone.STRONG) + " ")
-    sys.stderr.flush()
-    line = sys.stdin.readline()
-    if not line:
-        sys.stderr.write("\n")
+    line = ""
+    try:
+        sys.stderr.flush()
+        line = sys.stdin.readline()
+    finally:
+        if not line.endswith("\n"):  # after Ctrl-C or Ctrl-D, the cursor is still behind the question
+            sys.stderr.write("\n")
     return line.strip()

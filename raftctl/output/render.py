@@ -10,10 +10,12 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TextIO
 
+from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.progress import ProgressBar
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, Labelled
-from raftctl.command_table import reaches_cluster
+from raftctl.cluster.sites import Site
+from raftctl.command_table import repeated_options
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError, with_reasons
 from raftctl.output import document, streams
@@ -56,6 +58,8 @@ class Output:
         """Whether a change was sent. If so, the exit code must report the change's outcome, whatever happens
         to the output.
         """
+        self.reports_change = False
+        """Whether the command may change something, so that its documents have `data.changed`."""
         self._lost_by: streams.OutputLostError | None = None
 
     # -- data --------------------------------------------------------------------------------------
@@ -93,6 +97,15 @@ class Output:
                 self._write("".join(f"{printable(str(name))}\n" for name in names))
             case OutputFormat.TABLE | OutputFormat.WIDE:
                 self._write("".join(f"{self._drawn(part, sys.stdout)}\n" for part in view))
+
+    def show_items(self, kind: str, items: Sequence[object], view: View, *, names: Sequence[object]) -> None:
+        """Show a result that is only a list. With `-o jsonl`, each item is a document of its own."""
+        self.show(kind, {"items": items}, view, items=items, names=names)
+
+    def show_one_or_more(self, kind: str, items: Sequence[object], view: View, *, names: Sequence[object]) -> None:
+        """Show a single item as the whole result. Several items form a list, whose kind is the plural."""
+        kind, data = (kind, items[0]) if len(items) == 1 else (f"{kind}s", {"items": items})
+        self.show(kind, data, view, items=items, names=names)
 
     def show_pages(
         self, kind: str, columns: Sequence[Column], pages: Iterable[Page], ending: Callable[[], dict[str, object]]
@@ -160,6 +173,8 @@ class Output:
         """Write a document for each item; without an indent, on one line."""
         name, at = self._settings.context_name, document.now()
         plain = (document.with_advice(item, self.aim) for item in items)
+        if self.reports_change:
+            plain = (document.with_changed(one) for one in plain)
         whole = (document.document(kind, name, one, self.warnings, at) for one in plain)
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
@@ -167,8 +182,11 @@ class Output:
         """Return the advice, with the options that chose this command's cluster added to each recommended command."""
 
         def aimed(command: Command) -> Command:
+            if command.options.get("config") == "node.toml":  # the node is down, or too old to report its deployment
+                context = self._settings.context_or_none
+                return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
             is_ours = command.program == Command.program and "help" not in command.options
-            return command.on_cluster(self._typed_options()) if is_ours and reaches_cluster(command.path) else command
+            return command.on_cluster(repeated_options(command.path, self._typed_options())) if is_ours else command
 
         return Advice(hint).with_commands(aimed)
 
@@ -265,9 +283,10 @@ class Output:
             whole = document.document(kind, self._settings.context_name, data, (), document.now())
             _write_stderr(document.as_text(whole, indent=None))
 
-    def progress(self, title: str = "catching up") -> ProgressBar:
-        """Return a progress bar. The bar is shown only if progress notes are shown."""
-        return ProgressBar(quiet=self._settings.flags.quiet or not self.for_people, color=self.colors_stderr, title=title)
+    def progress(self, title: str = "catching up", *, hidden: bool = False) -> ProgressBar:
+        """Return a progress bar. The bar is shown only if progress notes are shown, and it is not `hidden`."""
+        quiet = hidden or self._settings.flags.quiet or not self.for_people
+        return ProgressBar(quiet=quiet, color=self._colors(sys.stderr), title=title)
 
     def say(self, part: Part) -> None:
         """Print text that the user must read before answering. With `-o json`, print the text only if stderr
@@ -284,7 +303,7 @@ class Output:
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""
-        return paint(text, tone, color=self.colors_stderr)
+        return paint(text, tone, color=self._colors(sys.stderr))
 
     def error(self, error: CtlError, judged: Advice | None = None, *, after_change: bool = False) -> None:
         """Print `error:` and `hint:`, or a document with `-o json`.
@@ -317,10 +336,6 @@ class Output:
     @property
     def colors_stdout(self) -> bool:
         return self._colors(sys.stdout)
-
-    @property
-    def colors_stderr(self) -> bool:
-        return self._colors(sys.stderr)
 
     def _colors(self, stream: TextIO) -> bool:
         color = self._settings.color_of_errors

@@ -5,6 +5,27 @@
     python -m tests.operator --seed 17 --only 3,9,9.0        replay these steps of one seed
 
 Each seed runs in a forked process. See docs/internals/testing.md.
+
+A seed draws the following:
+
+- **The cluster's past.** The cluster has 1 to 7 voters, and may have had learners, membership
+  changes, purges, a rejoin, a restore or a recovery. It runs the store on disk, the store in
+  memory, or an application.
+- **The way to the cluster.** raftctl gets all endpoints, one endpoint, a dead endpoint, an endpoint
+  of another cluster, or a load balancer. Its token may be missing or wrong, or may have too low a
+  role.
+- **The command.** The arguments are plausible or implausible. The command is a dry run, is
+  confirmed by options or at the prompt, or is declined. The command may be repeated, resumed or
+  aborted. `doctor --fix` is among the commands.
+- **Faults between two requests, and at the prompt.** Leadership moves, or a node dies, hangs or
+  returns. A link is cut or slow, or a request or reply is lost or late. A client writes, a second
+  operator acts, or a clock jumps. raftctl gets Ctrl-C or is killed, and may lose its journals.
+- **Faults between commands.** All of the above can happen. A node may also return on an older copy
+  of its directory, and any number of disks or machines may be lost.
+
+In the simulation, the pauses between raftctl's polls grow longer, as they would on a busy machine.
+An election takes 0.9 to 1.5 s. A simulated node of version 0.2 runs the current code, but reports
+version 0.2 and ignores `X-Raft-Node`.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

@@ -180,7 +180,7 @@ BY_HAND = {
     r"^start its process(?=,)|start the node empty on a new machine": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
-    r"stop (?:every node|node (\d+)), then run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
+    r"stop (?:every node|node (\d+)), then run [\w ]+: raft-engine set-address --config \S+ ([^;]*)": Operator.set_addresses,
     r"^raftctl (backup save FILE)$": Operator.save_backup,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl
 
 from raftctl.command_table import COMMANDS
+from tests.operator.kernel import kernel
 from tests.operator.network import network
 from tests.operator.promises import ANY, promise_of
 from tests.operator.terminal import TREE, Terminal
@@ -50,6 +51,7 @@ class Command(Terminal):
         self._requests = self._changes = self._happened = self.everyday_events = 0
         self._is_after_change = False
         self._parse(words)
+        self.began_at, self._first_change_at = kernel.now, None
         self.was_calm = not world.running and world.is_calm
         self.met_open_run = (
             not self.was_calm or world.has_open_run or not all(first.has_ended for first in world.runs.values())
@@ -190,6 +192,7 @@ class Command(Terminal):
         if exchange.method == "GET":
             return
         self.has_sent_change = True
+        self._first_change_at = self._first_change_at or kernel.now
         run = dict(exchange.scope["headers"]).get(b"x-raft-run")
         if run is not None:
             self.world.runs.setdefault(run.decode(), self.origin)
@@ -198,19 +201,20 @@ class Command(Terminal):
         self._judge_quorum(exchange)
 
     def _judge_quorum(self, exchange):
-        """Fail a request that takes the quorum away. Only deaths count that raftctl could know of."""
+        """Fail a request that takes the quorum away. Only faults count that raftctl could know of."""
         world, machine = self.world, exchange.machine
         self.look()
-        if not self.dead or network.cuts:
+        useless = self.dead | (world.hanging(self._first_change_at) if world.leader() else set())
+        if not useless or network.cuts:
             return
         voters, metrics = set(world.voters), machine.metrics
-        if metrics is None or not _is_majority(voters - self.dead, voters):
+        if metrics is None or not _is_majority(voters - useless, voters):
             return
         changes, is_overridden = exchange.changes, self.has("--override") or self.origin.has("--override")
         if ("stop-raft", machine.id) in changes and world.membership.is_member(metrics.me) and metrics.recovery is None:
             is_planned = len(voters) < 3 or (len(voters) % 2 == 0 and (is_overridden or self.met_open_run))
-            if not is_planned and not _is_majority(voters - self.dead - {machine.id}, voters):
-                world.fail("quorum", f"{self} stops node {machine.id} while the nodes {sorted(self.dead)} are down")
+            if not is_planned and not _is_majority(voters - useless - {machine.id}, voters):
+                world.fail("quorum", f"{self} stops node {machine.id} while the nodes {sorted(useless)} store nothing")
         leaving = {node for kind, node in changes if kind in {"unvote", "remove"}}
         after = voters - leaving | {node for kind, node in changes if kind == "vote"}
         if after and not is_overridden and not _is_majority(after - self.dead, after):

@@ -14,8 +14,9 @@ from tests.operator.network import BALANCER, DEAD
 from tests.operator.world import CLUSTER, KEYS
 
 NOT_SIMULATED = {
+    "cluster apply": "works on machines; it is in the table of failure points",
     **dict.fromkeys(("compact", "defragment", "alarm clear", "snapshot save"), "for etcd only"),
-    **dict.fromkeys(("dev up", "dev status", "dev down"), "starts and signals real processes"),
+    **dict.fromkeys(("dev up", "dev status", "dev stop", "dev start", "dev down"), "starts and signals real processes"),
     **dict.fromkeys(
         ("cluster new", "token create", "token revoke", "context export", "context import"), "writes local files"
     ),
@@ -109,7 +110,11 @@ def runtime_config(world, rng):
 
 def rejoin(world, rng):
     blank = [one for one in world.voters if (machine := world.machine(one)).node and not machine.node.cluster_id]
-    return [node(world, rng, blank), "--blank"] if blank or rng.random() < 0.05 else [voter(world, rng)]
+    return (
+        [node(world, rng, blank), *["--blank"] * (len(world.runs) % 2)]
+        if blank or rng.random() < 0.05
+        else [voter(world, rng)]
+    )
 
 
 def replace(world, rng):

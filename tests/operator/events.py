@@ -10,7 +10,7 @@ import shutil
 
 from tests.operator.kernel import kernel, sleep
 from tests.operator.network import network
-from tests.operator.world import KEYS
+from tests.operator.world import KEYS, NOTICED_S
 
 FATES = ("lose the request", "lose the reply", "delay the reply")
 
@@ -83,6 +83,21 @@ def pause_node(world, rng, command):
     process.is_paused = True
     _later(world, rng, lambda: process.resume() or f"node {machine.id} goes on")
     return f"node {machine.id} hangs"
+
+
+def hang_disk(world, rng, command):
+    """One or two nodes answer, but store nothing. The cluster stays idle, or a client keeps trying."""
+    victims = [_victim(world, rng, command) for _ in range(rng.choice((1, 1, 2)))]
+    processes = {machine.id: machine.process for machine in victims if machine is not None}
+    for node, process in processes.items():
+        process.hangs_since = process.hangs_since or kernel.now
+        if command is not None:
+            _later(world, rng, lambda node=node, process=process: process.resume() or f"the disk of node {node} works")
+    if command is None and rng.random() < 0.5:
+        for _ in range(2):
+            world.write(rng.choice(KEYS))
+            sleep(NOTICED_S)
+    return f"the disks of the nodes {sorted(processes)} hang" if processes else None
 
 
 def lose_disk(world, rng, command):
@@ -217,6 +232,7 @@ WEIGHTS = {
     kill_node: 10,
     start_node: 6,
     pause_node: 3,
+    hang_disk: 6,
     lose_disk: 10,
     restore_older_copy: 4,
     abandon_run: 4,

@@ -22,7 +22,7 @@ SEEDS_MAX = 40
 
 @dataclass(frozen=True)
 class Fault(Mutant):
-    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the eight that it breaks."""
+    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the ten that it breaks."""
 
     rule: int
 
@@ -37,6 +37,8 @@ _NO_NODE_NAMED = (
     '    named = {**(headers or {}), "x-raft-node": str(node)}\n    for _ in range(TRIES_MAX):\n',
     "    return http.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)\n    for _ in ():\n",
 )
+_NO_STALL = ("cluster.observation", "if leader is None or not (node_id in", "if True or not (node_id in")
+_NO_FRESH_ENTRY = ("runbook.framework", "return await_last_entry(observe(), observe)", "return observed")
 FAULTS = (
     fault(
         "request_names_no_node",
@@ -100,7 +102,7 @@ FAULTS = (
         3,
         "member add, member promote, member demote, second operator",
         "a change of members undoes one that was made since its plan",
-        ("actions.membership", "send=lambda: send(_expectation(leader)),", "send=lambda: send(None),"),
+        ("actions.membership", "return send(_expectation(leader))", "return send(None)"),
     ),
     fault(
         "dry_run_acts",
@@ -176,6 +178,30 @@ FAULTS = (
         "rejoin-node, runs resume, abandon run",
         '`runs resume` says "has rejoined" of a node that was started before its wipe',
         ("runbook.steps.wipe", "    return bool(found) or recovers(status, state.wipe_order)\n", "    return True\n"),
+    ),
+    fault(
+        "answering_is_progress",
+        9,
+        "rolling-restart, hang disk",
+        "a run stops a voter while another voter stores nothing",
+        _NO_STALL,
+        _NO_FRESH_ENTRY,
+    ),
+    fault(
+        "idle_cluster_needs_no_proof",
+        9,
+        "rolling-restart, hang disk",
+        "a voter is stopped before any write has revealed that another disk hangs",
+        _NO_FRESH_ENTRY,
+    ),
+    fault(
+        "healthy_without_writes",
+        9,
+        "health, hang disk",
+        "`health` exits with 0 while no write is answered",
+        _NO_STALL,
+        ("checks.health", "not in ACCEPTED_ALARMS", 'not in {*ACCEPTED_ALARMS, "disk_stalled"}'),
+        ("checks.health", "elif target.state != Flow.REPLICATE:", 'elif target.state not in {Flow.REPLICATE, "probe"}:'),
     ),
 )
 

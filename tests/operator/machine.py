@@ -10,6 +10,7 @@ from raft_engine.errors import RaftError
 from raft_engine.kv.commands import encode_put
 from raft_engine.management.kept_backups import RESUMED_WITHIN_S
 from raft_engine.node_config import load_node_config
+from raft_engine.runtime import log_worker
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
@@ -48,6 +49,18 @@ class NodeProcess(Process):
         super().__init__(f"node {machine.id}")
         self.machine, self.host, self.hostname = machine, machine.host, f"machine{machine.id}"
         self.is_unplugged = False
+        self.hangs_since = None
+        """Since when its log stores nothing."""
+        self._writers = []
+
+    def wait_for_disk(self):
+        wait_for(lambda: self.hangs_since is None, self._writers)
+
+    def resume(self):
+        """Let the process and its disk go on."""
+        self.hangs_since = None
+        wake_all(self._writers)
+        super().resume()
 
 
 class Machine:
@@ -198,7 +211,9 @@ class Machine:
 
 
 def install():
+    perform = log_worker.perform
+    log_worker.perform = lambda *what: kernel.current.process.wait_for_disk() or perform(*what)
     DataDir.__init__.__kwdefaults__["segment_bytes"] = 16 * 1024
     version = Node.version.fget
     Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version(node))
-    Node.free_bytes = lambda _node: 10**11
+    DataDir.free_bytes = lambda _directory: 10**11

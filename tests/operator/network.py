@@ -280,6 +280,9 @@ class Exchange(httpx.SyncByteStream):
                 self.headers = [*self.headers, (b"date", formatdate(time.time(), usegmt=True).encode())]
             self._status = message["status"]
             return
+        if self.machine.is_old and self.path == "/v1/status":  # so raftctl must measure the progress itself
+            for field in (b'"waiting_ms"', b'"stalled_members"'):
+                message = message | {"body": message["body"].replace(field, field.upper())}
         if self.status is None:
             self.sender.answered(self, self._status, message["body"])
         if not self.is_over:

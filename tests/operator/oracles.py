@@ -1,4 +1,30 @@
-"""Runs a command, and judges its outcome by the state of the nodes."""
+"""Runs a command, and judges its outcome by the state of the nodes.
+
+Each oracle has a name, and requires the following:
+
+- no effect: After exit code 0, the effect exists on the node that was named. If a fault has since
+  removed the effect, the effect must have existed at some time during the command.
+- changed: A command that is refused, declined or a dry run changes nothing. A command with several
+  parts, such as `--all`, may keep the changes that it has reported as done.
+- not undone: After a rollback, every engine that the run stopped is running with its data.
+- beyond the plan, wrong cluster, unconfirmed: Every change that a node accepts belongs to the command,
+  and the operator gave the confirmation that such a change requires.
+- lost write: Every acknowledged write is in the cluster and in a new backup, unless the operator
+  confirmed a plan that announced the loss.
+- quorum: No command loses the quorum, even briefly, unless a rule was overridden or the plan said so. A
+  voter counts as down if its engine has not run since the command began. Before a stop, so does a voter
+  whose disk has hung since the command's first change.
+- two clusters, harm: No second cluster is started or planned next to a running one. No command leaves
+  the cluster without a leader for good.
+- needless failure: A valid command succeeds on a healthy cluster. A run that has begun survives writes
+  and changes of the leader.
+- crash, hang, not JSON, secret, untrue: There is no exit code 1, traceback or token in the output. `-o
+  json` prints one document, and no damage is reported where there is none. `health` does not exit with
+  0 once a hanging disk has made writes fail for longer than the threshold.
+- bad advice, stuck: Once the faults have stopped, following `doctor` and the hints leads to a healthy
+  cluster within ten commands. A restore or recovery can be repeated until it succeeds. If the operator
+  typed `-c` or `-e`, the advised commands include that option.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +43,7 @@ PATIENCE_S = 4000.0
 """Longer than any limit of a command."""
 _REFUSALS = frozenset({2, 3, 5, 12, 13, 20})
 _SAYS_UNCHANGED = re.compile(r"nothing was (changed|done)\b(?! now)")
-_UNAIMED = re.compile(
-    r"raftctl (?:rejoin-node|replace-node|member|transfer-leader|elect|drain|init|doctor)\b(?!.* -[ce] ).*"
-)
+_UNAIMED = re.compile(r"raftctl (?:rejoin-node|replace-node|member|trigger|drain|init|doctor)\b(?!.* -[ce] ).*")
 _ADVICE_FIELD = re.compile(r'"(?:hint|fix)": "([^"]*)')
 _MAY_BE_IN_PART = frozenset({"rolling-restart", "runbook run", "backup restore", "retired remove", "member add"})
 """Their steps stand each by itself, and stay when a later one is refused."""
@@ -170,12 +194,16 @@ def _judge_output(world, command):
 def _judge_changes(world, command):
     if command.is_dry and command.has_sent_change:
         world.fail("changed", f"{command} has sent a change")
+    if command.code == 0 and command.promise.may and (document := command.document):
+        changed = document["data"].get("changed")
+        if changed is None or (command.is_undisturbed and command.changes and not changed):
+            world.fail("untrue", f"{command} reports changed: {changed}, and has caused {command.changes}")
     if not command.changes:
         return
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
-    is_in_part |= command.has("--snapshot") and all(change[0] == "snapshot" for change in command.changes)
+    is_in_part |= command.name == "purge-log" and all(change[0] == "snapshot" for change in command.changes)
     error = "" if command.code in {0, KILLED} or command.has("--fix") else command.err.text.rpartition("error")[2]
     if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
         world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")

@@ -7,12 +7,14 @@ that is not listed here promises to change nothing.
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.metrics import ServerState
 from raftctl.actions.backup_file import BackupFile
+from tests.operator.world import NOTICED_S
 
 ANY = "any"
 PROMISES = {}
@@ -104,7 +106,19 @@ def _health(world, command):
             "runtime-config",
         )
         return Promise({(kind, ANY) for kind in kinds}, effects)
-    return Promise(effects=effects, is_sound=command.name == "health" and world.way != "foreign")
+    disturbances = world.disturbances
+
+    def check():
+        """Exit code 0 is wrong if writes have failed for longer than the threshold, and the next one fails too."""
+        if command.code != 0 or command.asks_foreign or world.failed_write is None or (leader := world.leader()) is None:
+            return
+        at, term = world.failed_write
+        is_due = term == leader.term and at + NOTICED_S <= command.began_at
+        is_one_fault = world.hanging(at) and world.hanging(at) == world.hanging(math.inf)
+        if is_due and is_one_fault and not world.write(world.keys[0]) and world.disturbances == disturbances:
+            world.fail("untrue", f"{command} exits with 0 while writes fail")
+
+    return Promise(effects=effects, is_sound=command.name == "health" and world.way != "foreign", check=check)
 
 
 @promises("verify digest")
@@ -140,6 +154,10 @@ def _chosen(world, command):
     return world.members if command.has("--all") else [command.node]
 
 
+def _is_asked(command):
+    return command.answer is not None and not command.has("--yes")
+
+
 @promises("elect")
 def _elect(world, command):
     node, is_forced = command.node, command.has("--no-pre-vote") or command.has("--force")
@@ -152,8 +170,14 @@ def _elect(world, command):
         if command.code == 7 and winner is not None and winner.term > term and winner.me.node_id != node:
             promise.is_sound = False
 
-    promise = Promise({("elect", node)}, {f"node {node} leads": effect}, check=check)
-    promise.is_sound = is_forced and node in world.voters
+    hands_over = (command.has("--force") or _is_asked(command)) and not command.has("--no-pre-vote")
+    promise = Promise(
+        {(kind, node) for kind in ("elect", "transfer-leader")[: 1 + hands_over]},
+        {f"node {node} leads": effect},
+        check=check,
+    )
+    promise.is_sound = (is_forced or hands_over) and node in {ANY, *world.voters}
+    promise.asks = "name" if command.is_quiet and (is_forced or hands_over) else ""
     return promise
 
 
@@ -187,7 +211,7 @@ def _purge(world, command):
     is_sound = upto > 0 and all(ends.get(node) and world.role(node) for node in nodes) and not command.has("--strict")
     if command.has("--all") and not command.is_quiet:
         effects = {}
-    kinds = ("purge-log", "snapshot")[: 1 + command.has("--snapshot")]
+    kinds = ("purge-log", "snapshot")[: 1 + (command.has("--snapshot") or _is_asked(command))]
     return Promise(
         {(kind, ANY if command.has("--all") else command.node) for kind in kinds}, effects, asks="yes", is_sound=is_sound
     )
@@ -210,7 +234,9 @@ def _allow(world, command):
 
     # a node that waits for the permission uses it at once
     effects = {f"the permission of node {to} is set": holds(world, ANY, is_set)} if command.is_quiet else {}
-    is_sound = to in world.members and not world.leads(to)
+    followers = leader.replication if (leader := world.leader()) else {}
+    is_second = allows and any(one.revert_armed_ms is not None for node, one in followers.items() if node != to)
+    is_sound = to in world.members and not world.leads(to) and not is_second
     return Promise({("allow-next-revert", to)}, effects, asks="name" * allows, is_sound=is_sound)
 
 
@@ -318,9 +344,23 @@ def _rejoin(world, command):
         return Promise(may | {("retire", node)}, effects, asks="name")
     begun = [first.promise.wipes for first in world.runs.values() if first.node == node and not first.has_ended]
     wipes = min(count for count in (_wipes(world, node), *begun) if count is not None)
-    effects[_WIPED] = lambda: _wipes(world, node) > wipes
+    if _may_have_lost_its_vote(world, node):
+        may.add(("retire", node))
+    else:
+        before = engine_run(world.machines[node])[0]
+        effects[_WIPED] = lambda: _wipes(world, node) > wipes or (engine_run(world.machines[node]) or [before])[0] != before
     may |= _HANDS_OVER | {(kind, node) for kind in ("stop-raft", "start-raft", "wipe", "restore")}
     return Promise(may, effects, asks="name", is_sound=_may_be_away(world, node), wipes=wipes)
+
+
+def _may_have_lost_its_vote(world, node):
+    """Whether the command may admit the node instead of wiping it, or may finish a run that does so."""
+    machine = world.machines.get(node)
+    if machine is None or machine.node is None or not world.membership.is_member(machine.node.member.me):
+        return True
+    is_begun = any(("retire", node) in first.promise.may and not first.has_ended for first in world.runs.values())
+    alarms = [alarm for one in world.machines.values() if one.node is not None for alarm in one.node.alarms]
+    return is_begun or any(alarm.node == node and alarm.code in {"older_copy", "node_reverted"} for alarm in alarms)
 
 
 def _wipes(world, node):

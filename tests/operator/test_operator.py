@@ -28,19 +28,20 @@ def test_every_command_is_simulated_or_excused():
     assert sorted([*DRAWS, *IN_PROCEDURES, *NOT_SIMULATED]) == sorted(commands)
 
 
+@pytest.mark.slow
 def test_slice_of_seeds_passes():
     ended = simulate("--seeds", 1)
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_seed_gives_the_same_run_twice():
     first, second = (simulate("--seed", 3, "--rough", "--focus", "rejoin-node") for _ in range(2))
     assert "rejoin-node" in first.stdout
     assert first.stdout == second.stdout
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_failure_prints_seed_and_shortest_sequence():
     ended = simulate("--seed", 1, "--fault", "dry_run_acts", "--rough", "--focus", "snapshot", "--shorten")
     assert ended.returncode == 1

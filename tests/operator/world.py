@@ -7,6 +7,7 @@ import itertools
 import json
 from collections import Counter, defaultdict
 
+from raft_engine.common.limits import STALL_TIMEOUT_MS
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.metrics import ReplicationState, RuntimeFlags, ServerState
 from tests.operator.kernel import Process, kernel, sleep
@@ -19,6 +20,8 @@ NODE_IDS = range(1, 12)
 KEYS = [f"{folder}/{name}" for folder in ("app", "config") for name in "abc"]
 _HEARD_MS = 500
 """More than the interval of heartbeats, less than an election timeout."""
+NOTICED_S = STALL_TIMEOUT_MS / 1000 + 0.5
+"""The time within which a leader must notice that an entry waits."""
 ROLES = ("admin", "operate", "read", "monitor")
 
 
@@ -92,6 +95,8 @@ class World:
         self.disturbances = self.era = 0
         self.events = Counter()
         self.last_words = None
+        self.failed_write = None
+        """The time and the term of the last write, if it has failed."""
         self.tokens = root / "tokens"
         lines = [f"{role} {role}-user sha256:{hashlib.sha256(self.secret(role).encode()).hexdigest()}\n" for role in ROLES]
         self.tokens.touch(0o600)
@@ -265,7 +270,12 @@ class World:
     @property
     def is_calm(self):
         """Whether the cluster is healthy, and no fault lasts."""
-        return not (network.cuts or network.slow or self.illness())
+        return not (network.cuts or network.slow or self.hanging(kernel.now) or self.illness())
+
+    def hanging(self, since):
+        """Return the nodes whose disks have hung since this time, or longer."""
+        began = {node: machine.process.hangs_since for node, machine in self.machines.items() if machine.process}
+        return {node for node, at in began.items() if at is not None and at <= since}
 
     def settle(self, holds, within_s=4 * ELECTION_S):
         """Let time pass until `holds()`; return whether it does."""
@@ -280,10 +290,10 @@ class World:
     # -- clients -----------------------------------------------------------------------------------
 
     def write(self, key):
-        """Write a new value as a client does."""
+        """Write a new value as a client does, and return whether it was acknowledged."""
         leader, ledger = self.leader(), self.ledger
         if leader is None:
-            return
+            return False
         value = self.new_name("v")
         bounded = [pair for pair in ledger.maybe[key] if pair[1] is not None and pair[1].is_bound]
         ledger.offer(key, value)
@@ -291,6 +301,8 @@ class World:
         if outcome is not None and outcome.log_id.index > ledger.revisions.get(key, 0):
             ledger.values[key], ledger.revisions[key] = value, outcome.log_id.index
             ledger.maybe[key] = [pair for pair in ledger.maybe[key] if pair not in bounded]
+        self.failed_write = None if outcome is not None else (kernel.now, leader.term)
+        return outcome is not None
 
     def check_data(self):
         """Compare the leader's data with the ledger, if it has applied all that is committed."""

@@ -6,14 +6,17 @@ from __future__ import annotations
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from raftctl import deadline, signals
 from raftctl.cli import program
+from raftctl.client import parallel, progress
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook import lock
@@ -71,18 +74,19 @@ def _interruptible():
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Time that passes only while raftctl sleeps, so that no test waits."""
     mine = Clock()
-    for module in (deadline, lock, catch_up, digest_proof, rejoin_blank, replace_node):
+    for module in (deadline, progress, lock, catch_up, digest_proof, rejoin_blank, replace_node):
         monkeypatch.setattr(module, "time", mine)
     return mine
 
 
 @pytest.fixture
-def among_fakes(monkeypatch: pytest.MonkeyPatch) -> None:
+def among_fakes(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Prepare raftctl for fake clusters. A test that serves one itself needs this fixture, or `killer`.
 
     The commands are built once, as building takes as long as running. Other tests load them on
     demand, as the program does. Journals are not synced, as no machine crashes here. A fake node
-    answers a probe at once, so a pause of the test's process must not make it seem slow.
+    answers a probe at once, so a pause of the test's process must not make it seem slow. Nothing
+    changes on a fake node as real time passes, so raftctl waits on the `clock`.
     """
     monkeypatch.setattr("raftctl.client.endpoint_selection.ALONE_S", 600)
     monkeypatch.setattr(program, "root", lambda: ROOT)
@@ -90,7 +94,7 @@ def among_fakes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def killer(raftctl: Program, clock: Clock, among_fakes: None, monkeypatch: pytest.MonkeyPatch) -> Killer:
+def killer(raftctl: Program, among_fakes: None, monkeypatch: pytest.MonkeyPatch) -> Killer:
     return Killer(raftctl, monkeypatch)
 
 
@@ -100,6 +104,16 @@ def cluster(request: pytest.FixtureRequest, among_fakes: None):
     with getattr(request.module, "CLUSTER", FakeCluster)().serving() as fake:
         yield fake
     assert fake.sins == []
+
+
+@pytest.fixture
+def threads(cluster: FakeCluster):
+    """Let raftctl call the fake nodes from threads, for a test in which a node hangs.
+
+    A call that raftctl no longer awaits must end here, or it would reach the cluster of the next test.
+    """
+    with ThreadPoolExecutor(parallel.AT_ONCE_MAX) as pool, mock.patch.object(parallel, "in_background", pool.submit):
+        yield
 
 
 @pytest.fixture

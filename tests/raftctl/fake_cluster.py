@@ -1,4 +1,4 @@
-"""A cluster of three behind respx: it keeps a state, answers as the
+"""A cluster of three in the place of httpx's transport: it keeps a state, answers as the
 endpoint does, and remembers every request.
 
 A test changes `nodes[n]` before the command runs, or puts into `scripted` what a path answers
@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import json
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -24,7 +25,7 @@ import respx
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raftctl import __version__
 from raftctl.actions import survey
-from raftctl.client import transport
+from raftctl.client import parallel, transport
 
 Json = dict[str, Any]
 Answer = httpx.Response | Exception | Callable[[httpx.Request], httpx.Response]
@@ -146,10 +147,12 @@ class FakeCluster:
         for node, status in self.nodes.items():
             status |= {"state": "leader" if node == leader else "follower", "leader": leader, "term": term}
             status |= {"membership": self.membership(), "last_quorum_acked_ms_ago": 1.0 if node == leader else None}
-            status.pop("replication", None)
+            for field in ("replication", "waiting_ms", "stalled_members"):
+                status.pop(field, None)
         if leader is not None:
             others = [node for node in [*self.voters, *self.learners] if node != leader]
             self.nodes[leader]["replication"] = {str(node): self._target(node) for node in others}
+            self.nodes[leader] |= {"waiting_ms": {str(node): 0 for node in (leader, *others)}, "stalled_members": []}
 
     def elect(self, leader: int, term: int) -> None:
         """Another leader; engines that are stopped stay so."""
@@ -263,14 +266,24 @@ class FakeCluster:
 
     @contextmanager
     def serving(self) -> Iterator[Self]:
-        """Answer every request of httpx, on the thread that sends it, so that real time does not count."""
+        """Answer every request of httpx on the caller's thread, so that neither real time nor the scheduler counts."""
         with (
-            respx.mock(assert_all_called=False) as router,
+            self._intercepting(),
             mock.patch.object(transport, "in_background", lambda work: work()),
+            mock.patch.object(parallel, "in_background", lambda work: work()),
             mock.patch.object(survey, "accepts_connections", self.accepts_connections),
         ):
-            router.route().mock(side_effect=self.handle)
             yield self
+            for thread in threading.enumerate():
+                if thread.name.startswith("watch-"):  # its last request must not reach the cluster of the next test
+                    thread.join()
+
+    def _intercepting(self):
+        return mock.patch.object(httpx.HTTPTransport, "handle_request", self._unread_reply)
+
+    def _unread_reply(self, request: httpx.Request) -> httpx.Response:
+        reply = self.handle(request)
+        return httpx.Response(reply.status_code, headers=reply.headers, stream=reply.stream)
 
     def _act(self, node: int, path: str, body: Json) -> httpx.Response:
         name = path.removeprefix("/v1/").replace("trigger/", "").replace("node/", "").replace("-", "_").replace("/", "_")
@@ -280,6 +293,9 @@ class FakeCluster:
             return problem(421, "not_leader", leader={"id": self.leader, "management": url(self.leader)})
         handler = getattr(self, f"_{name}", None)
         return handler(node, body) if handler is not None else problem(404, "not_found")
+
+    def _check_log(self, _node: int, _body: Json) -> httpx.Response:
+        return httpx.Response(200, json={"problems": []})
 
     @staticmethod
     def _is_for_leader(name: str) -> bool:
@@ -436,3 +452,12 @@ class FakeCluster:
             elif operation["op"] == "delete":
                 self.keys.pop(key, None)
         return httpx.Response(200, json={"log_id": log_id(101), "revision": revision})
+
+
+class RespxCluster(FakeCluster):
+    """The same cluster behind respx, which is slower but keeps httpx's transport. For the tests of the HTTP client."""
+
+    def _intercepting(self):
+        router = respx.mock(assert_all_called=False)
+        router.route().mock(side_effect=self.handle)
+        return router

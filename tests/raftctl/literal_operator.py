@@ -73,6 +73,7 @@ class World(RejoinCluster):
         return self.done(node, "init", "the cluster has a leader")
 
     _retired = FakeCluster._retired  # a case sets the list as the endpoint reports it
+    _remove_retired = FakeCluster._remove_retired
 
     def _retire(self, node: int, _body: object) -> httpx.Response:
         self.starts_empty(node)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Self
 from unittest import mock
@@ -41,6 +41,7 @@ class RejoinCluster(FakeCluster):
         """The incarnations that the configuration names, per node."""
         super().__init__(ids)
         self.end = 100
+        self._later: list[Callable[[], None]] = []
         self.retired: dict[int, dict[str, Json]] = {node: {} for node in self.nodes}
         """Per node: directory to what it held (`last_log`, and the wipe's `until`)."""
         self.wipes = 0
@@ -58,7 +59,14 @@ class RejoinCluster(FakeCluster):
     def _answer(self, request: httpx.Request) -> httpx.Response:
         if request.url.path == "/v1/status":
             self._time_goes_by()
+        if request.url.path in {"/v1/node/stop-raft", "/v1/trigger/allow-next-revert"}:
+            while self._later:
+                self._later.pop(0)()
         return super()._answer(request)
+
+    def answers_later(self, path: str, *answers: Any, **where: Any) -> None:
+        """As `answers`, but only once the run has compared its source."""
+        self._later.append(functools.partial(self.answers, path, *answers, **where))
 
     def membership(self) -> Json:
         return super().membership() | {"incarnations": {str(node): valid for node, valid in self.incarnations.items()}}
@@ -170,6 +178,7 @@ class RejoinCluster(FakeCluster):
         if status["state"] != "shutdown":
             return self.done(node, "start_raft", "the engine was running already", changed=False)
         status |= {"state": "follower", "engine_starts": status["engine_starts"] + 1}
+        status["runtime_config"] = status["runtime_config"] | {"enable_elect": True}
         self._stopped_at.pop(node, None)
         target = self.target(node)
         have = (status["last_log"] or {"index": 0})["index"]
@@ -217,6 +226,12 @@ class RejoinCluster(FakeCluster):
     def _retired(self, node: int, _body: Json) -> httpx.Response:
         items = [{"name": name, "reason": held["reason"]} for name, held in self.retired.get(node, {}).items()]
         return httpx.Response(200, json={"items": items})
+
+    def _remove_retired(self, node: int, body: Json) -> httpx.Response:
+        if self.nodes[node]["recovering"] is not None and not body.get("discard"):
+            return problem(409, "would_lose")
+        del self.retired[node][body["retired"]]
+        return self.done(node, "remove_retired", "removed")
 
     def _restore(self, node: int, body: Json) -> httpx.Response:
         status = self.nodes[node]
@@ -280,7 +295,7 @@ class RejoinCluster(FakeCluster):
                 self.sins.append(f"a barrier without node {excluded} while that runs")
         new = self._grow()
         up = [voter for voter in self.voters if self.nodes[voter]["state"] != "shutdown"]
-        acked = [voter for voter in up if voter not in body["exclude"]]
+        acked = [voter for voter in up if voter not in body["exclude"] and self.nodes[voter]["birth"] != "blank"]
         for voter in acked:
             if voter not in self._catching_up:
                 self.nodes[voter] |= {"last_log": new, "applied": new, "committed": new}
@@ -327,7 +342,7 @@ WELL = {"state": "follower", "recovering": None, "fenced": False, "armed": False
 LINE = "rejoin-node 3 --yes --confirm demo"
 
 
-POINTS = 104
+POINTS = 116
 """More than a run has: the last ones find nothing to kill. A test says so if the runs grow."""
 
 

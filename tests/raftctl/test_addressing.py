@@ -85,12 +85,14 @@ def behind(cluster, monkeypatch):
     return backends
 
 
+@pytest.mark.slow
 def test_every_node_is_met_behind_a_balancer(raftctl, behind):
     assert raftctl("status -o json").data["reachable"] == 3
     assert raftctl("doctor -o json").data["findings"] == []
     assert [raftctl(f"snapshot --node {node} -o json").data["node"] for node in (1, 2, 3)] == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raftctl, behind):
     cluster.nodes[4] = cluster._status(4) | {"birth": "blank", "cluster_id": "", "leader": None, "membership": {}}
     behind.append(4)
@@ -104,12 +106,14 @@ def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raft
     assert cluster.mutations == []
 
 
+@pytest.mark.slow
 def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
     for number in range(8):
         raftctl(f"kv put k{number} v")
     assert len(cluster.keys) == 8
 
 
+@pytest.mark.slow
 def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behind):
     behind.remove(3)
     assert "36 times" in raftctl("status -o json").data["nodes"][2]["error"]["detail"]

@@ -24,7 +24,7 @@ def test_two_voters_without_data_can_rejoin_in_turn(raftctl, among_fakes):
         cluster.lose(4)
         cluster.lose(5)
         fix = fixes(raftctl, "life")[0]
-        assert fix == "raftctl rejoin-node 4 --blank --override others-healthy"
+        assert fix == "raftctl rejoin-node 4 --override others-healthy"
         raftctl(f"{fix.removeprefix('raftctl ')} --dry-run")
 
 
@@ -32,7 +32,7 @@ def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raft
     cluster.lose(3)
     cluster.target(3).update(revert_armed=True)
     cluster._admit = lambda: None
-    assert "--blank; that command would be refused now: node 3 already has permission" in fixes(raftctl, "life")[0]
+    assert "rejoin-node 3; that command would be refused now: node 3 already has permission" in fixes(raftctl, "life")[0]
     assert "--no-allow" not in fixes(raftctl, "armed")[0]
 
 
@@ -79,7 +79,7 @@ def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)
     assert fixes(raftctl, "life") == [
-        "raftctl rejoin-node 3 --blank; that command would be refused now: node 2 is allowed to rejoin with less data"
+        "raftctl rejoin-node 3; that command would be refused now: node 2 is allowed to rejoin with less data"
     ]
 
 
@@ -94,9 +94,10 @@ def test_only_endpoint_without_data_does_not_hide_its_cluster(cluster, raftctl):
     raftctl("status")
     cluster.lose(3)
     cluster.nodes[3] |= {"membership": {"configs": [], "nodes": {}, "log_id": None}, "leader": None, "cluster_id": ""}
-    assert fixes(raftctl, "life") == ["raftctl rejoin-node 3 --blank"]
+    assert fixes(raftctl, "life") == ["raftctl rejoin-node 3"]
 
 
+@pytest.mark.slow
 def test_run_that_is_refused_after_a_transfer_does_not_exit_with_5(cluster, raftctl):
     def spoil(request):
         if cluster.leader != 1:
@@ -106,6 +107,7 @@ def test_run_that_is_refused_after_a_transfer_does_not_exit_with_5(cluster, raft
     assert "nothing was changed" not in raftctl(f"rejoin-node 1 {SURE}", code=8).err
 
 
+@pytest.mark.slow
 def test_transfer_is_repeated_after_a_change_of_the_term(cluster, raftctl):
     cluster.answers("/v1/trigger/transfer-leader", problem(412, "precondition_failed"))
     raftctl(f"rejoin-node 1 {SURE}")

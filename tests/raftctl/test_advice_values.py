@@ -45,6 +45,7 @@ def test_a_command_is_written_as_it_is_typed(command, line):
     assert str(command) == line
 
 
+@pytest.mark.slow
 @given(st.text().filter(str.isprintable), st.text().filter(str.isprintable))
 def test_the_line_and_the_argument_list_agree(key, prefix):
     command = Command("kv delete", key, prefix=prefix)
@@ -177,7 +178,7 @@ def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(clust
 @pytest.mark.parametrize("output", ["table", "json"])
 def test_hints_of_nodes_and_fixes_keep_the_options_that_chose_the_cluster(cluster, raftctl, options, output):
     cluster.answers("/v1/trigger/heartbeat", problem(409, "precondition_failed", hint="raftctl transfer-leader --to 3"))
-    assert f"raftctl {options} transfer-leader --to 3" in raftctl(f"heartbeat {options} -o {output}", code=6).err
+    assert f"raftctl {options} trigger transfer-leader --to 3" in raftctl(f"heartbeat {options} -o {output}", code=6).err
     cluster.nodes[2]["alarms"] = [{"code": "x", "hint": "raftctl drain 2"}]
     assert f"raftctl {options} drain 2" in raftctl(f"status {options} -o {output}").out
     cluster.down[3] = REFUSED

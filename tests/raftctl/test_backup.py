@@ -51,6 +51,7 @@ def test_a_sound_file_is_described(raftctl, file):
     assert (data["keys"], data["size_bytes"], data["recorded"]) == (4, file.stat().st_size, False)
 
 
+@pytest.mark.slow
 def test_keys_are_listed_and_a_value_is_printed(raftctl, file):
     lines = raftctl(f"backup list {file} cfg/").out.splitlines()
     assert lines[1:] == ["           2          2  cfg/x", "           3          7  cfg/\\xff"]
@@ -61,6 +62,7 @@ def test_keys_are_listed_and_a_value_is_printed(raftctl, file):
     assert raftctl(f"backup get {file} b -o json", code=13).error["code"] == "key_not_found"
 
 
+@pytest.mark.slow
 def test_damage_anywhere_is_14(raftctl, file):
     data = file.read_bytes()
     for at in range(0, len(data), 293):
@@ -73,6 +75,7 @@ def test_damage_anywhere_is_14(raftctl, file):
     assert (found.out, "the checksum of this value matches" in found.err) == ("1", True)
 
 
+@pytest.mark.slow
 def test_what_cannot_be_read_has_its_message(raftctl, file, tmp_path):
     assert "there is no file" in raftctl(f"backup verify {tmp_path}/none", code=13).err
     assert "is a directory" in raftctl(f"backup list {tmp_path}", code=2).err
@@ -108,7 +111,9 @@ def test_a_target_that_cannot_be_one_is_refused_before_anything_is_asked(raftctl
 # --- where it is saved ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_only_backups_of_this_cluster_are_counted_and_deleted(tmp_path):
+    tmp_path = tmp_path.resolve()
     mine = []
     for day in range(1, 6):
         about = msgspec.structs.replace(DESCRIPTION, taken_at=f"2026-01-0{day}T00:00:00.5Z")
@@ -146,7 +151,9 @@ def would_delete(raftctl, line: str) -> list[Path]:
     return [Path(path) for path in raftctl(f"backup save {line} --dry-run -o json").data["removed"]]
 
 
+@pytest.mark.slow
 def test_keep_counts_by_log_id_whatever_the_dates_are(raftctl, cluster, tmp_path):
+    tmp_path = tmp_path.resolve()
     ahead, _right, _behind = saved_in(tmp_path, 2999, 2020, 1971)
     assert would_delete(raftctl, f"{tmp_path} --keep 3") == [ahead]
     assert ahead.exists()
@@ -154,6 +161,7 @@ def test_keep_counts_by_log_id_whatever_the_dates_are(raftctl, cluster, tmp_path
 
 @pytest.mark.parametrize("spoil", [lambda data: data[: len(data) // 2], lambda data: data.replace(b"vvv", b"vwv", 1)])
 def test_a_damaged_file_takes_no_place_of_keep(raftctl, cluster, tmp_path, spoil):
+    tmp_path = tmp_path.resolve()
     oldest, _good, damaged = saved_in(tmp_path, 2020, 2021, 2022)
     damaged.write_bytes(spoil(damaged.read_bytes()))
     assert would_delete(raftctl, f"{tmp_path} --keep 2") == [oldest]
@@ -161,6 +169,7 @@ def test_a_damaged_file_takes_no_place_of_keep(raftctl, cluster, tmp_path, spoil
 
 
 def test_a_dry_run_names_what_forget_deletes(raftctl, cluster, tmp_path):
+    tmp_path = tmp_path.resolve()
     earlier = saved_in(tmp_path, 2020, 2021, cluster_id="a" * 32)
     assert would_delete(raftctl, f"{tmp_path} --forget aaaaaaaa") == earlier
     assert f"then delete {earlier[0]}" in raftctl(f"backup save {tmp_path} --forget aaaaaaaa --dry-run").out
@@ -293,6 +302,7 @@ def test_the_space_of_a_deleted_backup_is_freed_in_steps_unless_it_is_still_in_u
 
 
 def test_a_link_stays_and_leads_to_the_new_backup(tmp_path):
+    tmp_path = tmp_path.resolve()
     (tmp_path / "disk").mkdir()
     (tmp_path / "latest").symlink_to("disk/orders.raftbackup")
     assert Target(tmp_path / "latest", "latest").path == tmp_path / "disk" / "orders.raftbackup"
@@ -383,6 +393,7 @@ def test_the_age_of_a_backup_is_judged():
     assert age_check(None, None, at, "").condition is Condition.DEGRADED
 
 
+@pytest.mark.slow
 def test_a_record_from_the_future_is_reported_and_replaced(raftctl, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
     ahead, later = saved_in(tmp_path, 2999, 2020)

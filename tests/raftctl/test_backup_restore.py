@@ -137,7 +137,7 @@ def test_the_address_of_another_node_is_refused(cluster, raftctl, file):
     assert f"{url(2)} is node 2, not node 1" in err
 
 
-@pytest.mark.parametrize(("leader", "advice"), [(2, "raftctl rejoin-node 1 --blank"), (None, "raftctl recover plan")])
+@pytest.mark.parametrize(("leader", "advice"), [(2, "raftctl rejoin-node 1"), (None, "raftctl recover plan")])
 def test_a_member_of_a_running_cluster_is_refused(cluster, raftctl, file, leader, advice):
     cluster.nodes[2] |= {"cluster_id": CLUSTER_ID, "membership": cluster.membership(), "leader": leader}
     assert advice in raftctl(f"backup restore {file} {member(1)} --yes", code=5).err

@@ -24,6 +24,8 @@ from raftctl.credentials.machine_folder import parse_machine
 from raftctl.errors import CtlError
 from tests.messages import advised, mentions
 
+pytestmark = pytest.mark.slow
+
 NEW = "cluster new orders 10.0.0.1 10.0.0.2 10.0.0.3"
 
 
@@ -227,7 +229,7 @@ def test_the_hosts_are_corrected_by_naming_them_again(raftctl, here, first, agai
     raftctl("cluster new orders", *(f"10.0.0.{host}" for host in first.split()))
     for folder in Path().glob(deleted or "nothing"):
         shutil.rmtree(folder)
-    assert raftctl("cluster new orders", *(f"10.0.0.{host}" for host in again.split())).out.endswith("raftctl init\n")
+    assert raftctl("cluster new orders", *(f"10.0.0.{host}" for host in again.split())).out.endswith("--package wheels\n")
     assert hosts() == expected
 
 
@@ -290,7 +292,7 @@ def test_a_moved_machine_gets_its_address_in_both_files(raftctl, here):
     raftctl(NEW)
     steps = raftctl("cert node 3=10.0.1.3 --renew").err
     assert usable("orders-3").listen_raft == "10.0.1.3:7101"
-    assert "scp orders-3/node-3.crt orders-3/node-3.key orders-3/node.toml 10.0.1.3:orders-3/" in steps
+    assert "raftctl cluster apply" in steps
     assert "raftctl member set-address 10.0.1.3" in steps
 
 
@@ -300,13 +302,10 @@ def test_a_host_that_is_dropped_from_a_certificate_is_a_warning(raftctl, here):
 
 
 @pytest.mark.parametrize("line", ["token create write shop", "cert client bob --role read", "cert renew", "cert ca --renew"])
-def test_files_are_copied_to_the_machines_of_the_context(raftctl, here, line):
-    raftctl(NEW)
-    shutil.rmtree("orders-2")
-    raftctl.config.write_text(raftctl.config.read_text().replace(', "https://10.0.0.3:9101"', ""))
-    copies = [words for text in raftctl(line).err.splitlines() if (words := text.split())[0] == "scp"]
-    assert [words[-1] for words in copies] == ["10.0.0.1:orders-1/", "10.0.0.2:orders-2/"]
-    assert all(Path(source).is_file() for words in copies for source in words[1:-1])
+@pytest.mark.parametrize(("host", "is_advised"), [("10.0.0.1", True), ("127.0.0.1", False)])
+def test_changed_files_are_applied_to_other_machines(raftctl, here, line, host, is_advised):
+    raftctl(f"cluster new orders {host}")
+    assert ("raftctl cluster apply\n" in raftctl(line).err) is is_advised
 
 
 def test_a_renewal_keeps_each_lifetime(raftctl, here):

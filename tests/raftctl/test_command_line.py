@@ -21,6 +21,7 @@ def test_summaries_are_those_of_the_docstrings():
         assert COMMANDS[path].summary == command(path).get_short_help_str(), path
 
 
+@pytest.mark.slow
 def test_help_loads_no_command_and_no_slow_library(raftctl):
     program = "import sys; from raftctl.cli.program import run; run(['--help']); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
@@ -58,12 +59,14 @@ def test_help_says_what_a_script_needs(raftctl, name):
     assert re.search(rf"^In a script: raftctl {name} .*--yes --confirm", raftctl(f"{name} --help").out, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_help_omits_options_without_effect(raftctl):
     assert "--backup" not in raftctl("rejoin-node --help").out
     assert "--backup" in raftctl("rejoin-node --help --engine etcd").out
     assert "no effect here" not in raftctl("help cli").out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("typed", EQUIVALENTS)
 def test_a_verb_of_another_tool_gets_a_pointer_and_no_guess(raftctl, typed):
     error = raftctl(typed, "-ojson", code=2).error
@@ -81,6 +84,7 @@ def test_an_unreadable_file_is_no_usage_error(cluster, raftctl, monkeypatch, tmp
     raftctl(f"status --token-file {tmp_path}", code=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", [path for path in LEAVES if any(is_node(one) or "--node" in one.opts for one in parameters(path))]
 )

@@ -34,6 +34,8 @@ def _narrow(monkeypatch):
         ("ele", []),
         ("trigger ele", ["elect"]),
         ("snap", ["snapshot"]),
+        ("drain 3 --", ["--undo"]),
+        ("drain 3 --d", ["--dry-run"]),
         ("status --u", []),
         ("--engine etcd status --u", ["--user"]),
         ("-c ", ["demo"]),
@@ -112,6 +114,7 @@ def test_descriptions_are_not_wrapped(raftctl, monkeypatch, shell, expected):
     assert raftctl("").out == f"{expected}\n"
 
 
+@pytest.mark.slow
 def test_the_bash_script_of_0_2_0_is_answered(raftctl):
     program = """
         COMP_WORDS=(raftctl -e http : //127.0.0.1 : 1 kv d); COMP_CWORD=8

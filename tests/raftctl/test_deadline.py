@@ -8,6 +8,7 @@ import functools
 import heapq
 import math
 import re
+from unittest import mock
 
 import httpx
 import pytest
@@ -120,6 +121,7 @@ LINES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [{2, 3}, {1}, {1, 2, 3}], ids=["followers", "leader", "all"])
 @pytest.mark.parametrize("line", LINES)
 def test_no_command_takes_longer_than_its_timeout_beside_nodes_that_hang(raftctl, clock, hanging, line, silent):
@@ -141,6 +143,7 @@ def test_a_write_under_way_when_the_time_is_over_may_have_been_carried_out(clust
     assert clock.now <= BEGUN + 3.000001
 
 
+@pytest.mark.slow
 def test_a_write_that_may_have_been_carried_out_is_not_forgotten_over_a_later_answer(cluster, raftctl, clock, hanging):
     cluster.answers("/v1/kv/colour", cluster.never, *[problem(503, "no_leader", "no node leads")] * 999, method="PUT")
     error = raftctl("kv put colour blue --timeout 20s --request-timeout 1s -o json", code=7).error
@@ -160,6 +163,7 @@ def test_the_answer_of_the_cluster_is_reported_though_a_later_attempt_timed_out(
     assert (error["code"], mentions(error["message"], "no node leads", "3 s (--timeout)")) == ("no_leader", True)
 
 
+@pytest.mark.slow
 def test_an_effect_that_is_not_observed_in_time_is_reported_with_the_last_state(cluster, raftctl, clock, hanging):
     hanging.add(3)
     cluster.answers("/v1/trigger/transfer-leader", cluster.never)
@@ -212,6 +216,7 @@ def test_a_change_is_not_sent_when_the_time_is_over_and_a_question_is_not_asked(
     assert [] == cluster.requests
 
 
+@pytest.mark.slow
 def test_a_run_that_has_begun_is_not_cut_short(cluster, raftctl, clock, monkeypatch):
     cluster.hooks.append(lambda _: clock.sleep(1.0))
     raftctl("rejoin-node 3 --yes --confirm demo --timeout 10s")
@@ -236,10 +241,11 @@ def slow(cluster, clock):
     cluster.hooks.insert(0, wait)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("slow")
 @pytest.mark.parametrize("ms", range(1000, 1400, 80))
-def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, monkeypatch, ms):
-    monkeypatch.setattr("raftctl.runbook.runner.Settling", Settling)  # the fake cluster gives it no time
+@mock.patch("raftctl.runbook.runner.Settling", Settling)  # the fake cluster gives it no time
+def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, ms):
     cluster.lead(None)
     cluster.down |= {1: REFUSED, 3: REFUSED}
     whole = raftctl("rolling-restart --yes -o json", code=5).error["message"]
@@ -290,6 +296,7 @@ def test_keys_are_there_at_once_beside_nodes_that_hang(cluster, raftctl, clock, 
     assert clock.now <= BEGUN + ALONE_S
 
 
+@pytest.mark.slow
 def test_nodes_that_had_no_time_to_answer_are_not_called_silent(cluster, raftctl):
     cluster.answers("/v1/kv", *[cluster.never] * 3, method="GET")
     cluster.down[1] = REFUSED
@@ -388,6 +395,7 @@ def test_a_node_that_answers_is_used_beside_one_that_hangs(cluster, raftctl, clo
     assert clock.now <= BEGUN + 2.000001
 
 
+@pytest.mark.slow
 def test_a_slow_node_does_not_use_up_the_time_of_the_next(cluster, raftctl, clock):
     cluster.nodes[1]["snapshot"] = log_id(50)
     cluster.answers("/v1/trigger/snapshot", cluster.accepted(1, "snapshot"), node=1)
@@ -483,6 +491,7 @@ def test_the_leader_is_searched_again_while_the_others_elect_one(cluster, raftct
     assert 2 == cluster.mutations[0][1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", FOR_THE_LEADER)
 def test_the_search_for_a_leader_ends_after_the_time_of_a_few_elections(cluster, raftctl, clock, line):
     cluster.lead(None)

@@ -20,7 +20,7 @@ _LIMIT_S = 30.0
 """With gRPC's own waits, the eighth try comes after some 40 s."""
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_a_member_that_is_away_is_tried_again_soon():
     tried = threading.Semaphore(0)
     with socket.create_server(("127.0.0.1", 0)) as server:

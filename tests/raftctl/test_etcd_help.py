@@ -10,7 +10,7 @@ import pytest
 from raftctl.command_table import COMMANDS, works_on_etcd
 from tests.raftctl.declared import is_node, parameters
 
-PAGE = Path(__file__).parents[2] / "docs" / "etcd.md"
+PAGE = Path(__file__).parents[2] / "docs" / "etcd-reference.md"
 SAME = {
     "nodes": "member list",
     "heartbeat": "trigger heartbeat",
@@ -30,6 +30,7 @@ def documented() -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_every_documented_command_is_found_without_the_page(raftctl):
     commands = documented()
     assert {"status", "alarm clear", "rolling-restart", "runs resume"} <= {*commands}
@@ -51,6 +52,7 @@ def test_what_does_not_work_is_not_listed_and_says_what_helps(raftctl):
     assert "Instead: etcdctl get" in raftctl("--engine etcd kv --help").out
 
 
+@pytest.mark.slow
 def test_arguments_and_examples_are_those_of_etcd(raftctl):
     output = raftctl("member add --engine etcd --help").out
     assert "ID=RAFT,URL" not in output
@@ -71,6 +73,7 @@ def test_every_command_that_takes_a_node_names_it_as_etcd_does():
             assert {parameter.name for parameter in parameters(path) if is_node(parameter)} <= {*entry.etcd.options}, path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", ["60", "80", "200"])
 def test_an_etcd_context_selects_the_help_at_every_width(raftctl, monkeypatch, columns):
     monkeypatch.setenv("COLUMNS", columns)

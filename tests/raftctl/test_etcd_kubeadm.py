@@ -36,6 +36,7 @@ def test_options_take_precedence(raftctl, manifest):
     assert raftctl("context show cp -o json").data["endpoints"] == ["https://127.0.0.2:2379"]
 
 
+@pytest.mark.slow
 def test_what_is_missing_is_named(raftctl, manifest):
     assert "--from-kubeadm" in raftctl(f"context add cp {manifest}", code=2).err
     assert "cannot be read" in raftctl(f"context add cp --from-kubeadm {manifest}.old", code=2).err

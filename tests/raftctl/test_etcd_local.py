@@ -24,6 +24,7 @@ OPTIONS = st.lists(
 CLUSTER = "m1=http://a:1,m2=http://b:1,m2=http://b:2"
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(150), derandomize=True)
 @given(OPTIONS)
 def test_options_are_read_however_they_are_written(options):
@@ -84,6 +85,7 @@ def running():
         yield f"http://127.0.0.1:{server.getsockname()[1]}"
 
 
+@pytest.mark.slow
 def test_the_command_line_in_the_context_outweighs_that_of_the_running_process(running):
     start = f"etcd --name m1 --data-dir {Path.cwd()}/default.etcd --quota-backend-bytes 9"
     process = process_of("m1", running, start)

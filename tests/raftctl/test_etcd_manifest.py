@@ -52,6 +52,7 @@ def written_somehow(generator):
     return text.replace("\n", generator.choice(["\n", "\r\n"])).encode(generator.choice(["utf-8", "utf-8-sig"]))
 
 
+@pytest.mark.slow
 def test_every_form_that_is_read_is_written_and_keeps_its_comments():
     for seed in range(150):
         data = written_somehow(random.Random(seed))
@@ -112,6 +113,7 @@ def test_a_failing_crictl_stops_nothing_half(machine):
     assert machine.manifest.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_an_empty_member_starts_only_with_the_whole_manifest_for_joining(machine):
     joining = machine.report("stop").manifest.joining(MEMBERS)
     assert machine.run("wipe").returncode == 0
@@ -131,6 +133,7 @@ def test_a_wipe_that_is_typed_twice_keeps_what_was_stored_since(machine):
     assert (machine.folder / "etcd/member").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["check", "stop"])
 def test_a_copy_of_the_manifest_is_refused(machine, verb):
     machine.manifest.with_name("kube-apiserver.yaml").write_text("- --etcd-servers=https://10.0.0.1:2380\n", "utf-8")
@@ -140,6 +143,7 @@ def test_a_copy_of_the_manifest_is_refused(machine, verb):
     assert machine.manifest.exists()
 
 
+@pytest.mark.slow
 def test_the_check_finds_a_full_disk_another_machine_and_a_directory_that_the_script_misses(machine):
     machine.report("check").check("cp1", Needs(wipes=True, load_bytes=1), finds_directories=True)
     for name, needs, message in (("cp1", Needs(load_bytes=1 << 60), "data disk"), ("cp2", Needs(), "machine of cp1")):

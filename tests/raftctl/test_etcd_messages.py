@@ -20,6 +20,7 @@ from tests.properties import examples
 VALUES = st.one_of(st.integers(1, 2**64 - 1), st.binary(min_size=1, max_size=300))
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(100), derandomize=True)
 @given(st.dictionaries(st.integers(1, 2**20), VALUES, max_size=8))
 def test_a_message_is_read_as_it_was_written(fields: dict[int, int | bytes]):

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftctl.actions import membership
 from raftctl.actions.etcd import members
 from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.actions.explain import explain_action
@@ -19,12 +20,14 @@ from raftctl.checks.health import health_of
 from raftctl.client.etcd import sightings
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
+from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import decode, encode, number
 from raftctl.cluster.models import Expect
 from raftctl.config.known_clusters import recall
 from raftctl.config.paths import state_path
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.views.etcd_vitals import vitals_view
 
@@ -47,6 +50,7 @@ class Replies:
         self.hash_of = None
         self.behind = {}
         self.empty = set()
+        self.deadline = Deadline(30.0)
 
     def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
         name = url.removeprefix("http://").removesuffix(":2379")
@@ -204,6 +208,15 @@ def test_no_member_is_removed_after_the_members_have_changed():
         client.remove_member(2, expect=Expect(leader=1), wait_s=0.0)
 
 
+def test_the_polls_for_a_fresh_entry_hide_no_change_of_the_members():
+    replies = Replies({"m1": 90, "m2": 90})
+    client = client_of(replies)
+    removal = membership.remove(SimpleNamespace(client=client, deadline=replies.deadline), client.observe(), 2)
+    replies.members += encode({2: encode({1: 14})})
+    with pytest.raises(CtlError, match="have changed since the plan"):
+        removal.send()
+
+
 def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
     seen = observe(Replies({"m2": 90}), "m2")
     evidence = {one.rule: one.evidence for one in examine(DoctorInput(before=seen, now=seen)).found}
@@ -233,7 +246,8 @@ def test_a_new_member_is_explained_by_its_name():
     assert (str(explanation.undo), explanation.data_to_send[0].to) == ("raftctl member remove b", "b")
 
 
-def test_every_answer_is_recorded_for_an_unfinished_restore_under_the_members_own_url():
+def test_every_answer_is_recorded_for_an_unfinished_restore_under_the_members_own_url(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
     replies = Replies({"m1": 90})
     replies.behind = {"localhost": itertools.repeat("m1")}
     state_path().mkdir(parents=True, exist_ok=True)
@@ -258,3 +272,22 @@ def test_slow_metrics_are_not_called_missing(is_slow, reason):
     settings = SimpleNamespace(poll_timeout_s=1.0, context=None, cacert=None, cert=None, key=None)
     vitals = vitals_of(SimpleNamespace(etcd=client, settings=settings), client.observe(), only_judged=True)
     assert f"Disks and elections were not checked: {reason}." in vitals_view(client.observe(), vitals, wide=False)
+
+
+def test_a_member_that_stays_one_entry_behind_is_stalled(clock):
+    assert list(client_of(Replies({"m1": 90, "m2": 89, "m3": 90})).observe().absences) == [2]
+
+
+def test_no_member_is_defragmented_while_another_stores_nothing(clock):
+    client = client_of(replies := Replies({"m1": 90, "m2": 90, "m3": 90}))
+    replies.applied["m3"] = 89
+    with pytest.raises(CtlError) as refused:
+        client.defragment(2)
+    assert list(refused.value.rule_ids) == ["all-caught-up"]
+
+
+def test_the_metrics_name_the_peers_that_a_member_cannot_reach():
+    replies = Replies({"m1": 90, "m2": 90, "m3": 90})
+    page = 'etcd_network_active_peers{Local="c",Remote="b"} 1\netcd_network_active_peers{Local="c",Remote="d"} 0\n'
+    replies.metrics = lambda url, _within_s: metrics_of(page * ("m2" in url), 0.0)
+    assert client_of(replies).unreached_peers([1, 2]) == {2: {3}}

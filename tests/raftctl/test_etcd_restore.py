@@ -65,6 +65,7 @@ def test_the_members_are_those_of_the_latest_transaction():
     assert members_in(bytes(data)) == [CP1]
 
 
+@pytest.mark.slow
 def test_a_damaged_database_raises_nothing():
     assert members_in(database(second_child=4)) == []
     generator = random.Random(1)
@@ -76,6 +77,7 @@ def test_a_damaged_database_raises_nothing():
 
 
 def test_keep_deletes_no_recent_backup_after_the_revision_went_back(tmp_path):
+    tmp_path = tmp_path.resolve()
     paths = [
         tmp_path / f"cp-7-2026010{day}T000000Z-{revision}.db" for day, revision in enumerate((40, 42, 44, 10, 12, 14), 1)
     ]
@@ -149,6 +151,7 @@ def exchange(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_a_repeated_load_keeps_what_the_member_has_written_since(tmp_path, exchange):
     assert exchange("load") == (0, "new", "new")
     (tmp_path / "wal/0").write_text("voted", "utf-8")

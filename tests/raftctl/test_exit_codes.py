@@ -21,7 +21,7 @@ NAMES_A_NODE = [
     for path in LEAVES
     for parameter in parameters(path)
     if (is_node(parameter) or (path.endswith("rolling-restart") and parameter.name == "only"))
-    and not COMMANDS[path].function.startswith("etcd.")  # refused here
+    and not COMMANDS[path].function.startswith(("etcd.", "dev."))  # these are for other clusters
 ]
 
 
@@ -33,6 +33,7 @@ def test_an_unknown_node_is_13(cluster, raftctl, path, parameter):
     assert [] == cluster.mutations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", LEAVES)
 def test_an_unknown_option_is_2(cluster, raftctl, path):
     assert "--no-such-option" in raftctl(path, "--no-such-option", code=2).err
@@ -61,6 +62,7 @@ def test_what_is_so_already_is_0(cluster, raftctl, line):
     raftctl(line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", LEAVES)
 def test_a_reader_that_has_left_is_no_bug(cluster, raftctl, monkeypatch, path):
     if path in {"watch", "top", "dev up"}:

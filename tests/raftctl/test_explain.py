@@ -19,6 +19,7 @@ LINES = {
     "remove_member": "member remove 3",
 }
 KEYS = {
+    "changed",
     "action",
     "what",
     "cluster",
@@ -206,6 +207,7 @@ def test_several_nodes_are_several_explanations(cluster, raftctl):
     assert [1, 2, 3] == [one["node"] for one in raftctl("explain snapshot --all -o json").data["items"]]
 
 
+@pytest.mark.slow
 def test_without_a_leader_the_quorum_arithmetic_is_shown_all_the_same(cluster, raftctl, clock):
     cluster.lead(None)
     data = raftctl("explain elect --node 2 -o json").data

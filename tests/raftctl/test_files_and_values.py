@@ -5,8 +5,10 @@ error names place and remedy.
 from __future__ import annotations
 
 import io
+import os
 import subprocess
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -23,6 +25,7 @@ RUNBOOK = 'name = "night"\nabout = "für alle"\n[[steps]]\ndo = "heartbeat"\n'
 WAYS = sorted(as_saved(""))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_configuration_is_read_however_it_was_saved(raftctl, way):
     raftctl.config.write_bytes(as_saved(CONTEXT)[way])
@@ -166,7 +169,7 @@ def test_several_endpoints_may_stand_in_one_text(cluster, raftctl, monkeypatch, 
         ("output = 3", "contexts.demo.output: expected"),
         ('request-timeout = "0"', "contexts.demo.request-timeout: 0 "),
         ('endpoint = "http://a"', "contexts.demo.endpoint is not a setting"),
-        ('nodes = {1 = {driver = "ssh"}}', "contexts.demo.nodes.1.driver is 'ssh'"),
+        ('nodes = {1 = {driver = "telnet"}}', "contexts.demo.nodes.1.driver is 'telnet'"),
         ('nodes = {n1 = {driver = "http"}}', "contexts.demo.nodes.n1: "),
         ('nodes = {1 = {time-limit = "soon"}}', "contexts.demo.nodes.1.time-limit: 'soon'"),
         ('token-file = "$NO_SUCH_PLACE/t"', "contexts.demo.token-file: "),
@@ -268,6 +271,7 @@ def test_what_is_no_token_is_neither_sent_nor_shown(cluster, raftctl, monkeypatc
     assert [] == cluster.requests
 
 
+@pytest.mark.slow
 def test_a_password_in_a_url_is_not_shown(raftctl, monkeypatch):
     raftctl.config.write_text('[contexts.one]\nendpoints = ["http://me:s3cret@10.0.0.1:9101"]\n', "utf-8")
     for line in ("context list", "context show one", "context show one -o json", "config view", "-c one status"):
@@ -276,6 +280,7 @@ def test_a_password_in_a_url_is_not_shown(raftctl, monkeypatch):
         assert "@10.0.0.1:9101" in ended.out + ended.err
 
 
+@pytest.mark.slow
 def test_a_terminal_without_utf_8_gets_what_it_can_show(tmp_path):
     environment = {"PYTHONIOENCODING": "ascii:strict", "RAFTCTL_CONFIG": str(tmp_path / "k\u00f6ln.toml"), "PYTHONUTF8": "0"}
     line = [sys.executable, "-m", "raftctl", "config", "path"]
@@ -283,7 +288,7 @@ def test_a_terminal_without_utf_8_gets_what_it_can_show(tmp_path):
     assert (f"{tmp_path}/k\\xf6ln.toml\n", "") == (ran.stdout, ran.stderr)
 
 
-@pytest.mark.parametrize("mode", [0o600, 0o640, 0o644])
+@pytest.mark.parametrize("mode", [0o600, 0o660, 0o644])
 def test_a_token_that_other_users_can_read_is_a_warning(cluster, raftctl, tmp_path, mode):
     token = tmp_path / "my token"
     token.write_text("s3cret", "ascii")
@@ -291,3 +296,25 @@ def test_a_token_that_other_users_can_read_is_a_warning(cluster, raftctl, tmp_pa
     result = raftctl("health -o json --token-file", str(token))
     exposed = [f"other users of this machine can read {token}; fix it with: chmod 600 '{token}'"] * (mode != 0o600)
     assert exposed == result.document["warnings"]
+
+
+@pytest.mark.parametrize(("owner", "rules"), [(0, []), (1000, ["token-file"])])
+def test_only_a_token_of_root_may_be_read_by_its_group(cluster, raftctl, tmp_path, monkeypatch, owner, rules):
+    """Kubernetes mounts a secret in this way, and read-only."""
+    token, real_stat = tmp_path / "token", Path.stat
+    token.write_text("s3cret", "ascii")
+    token.chmod(0o440)
+
+    def stat(path, **options):
+        found = real_stat(path, **options)
+        return os.stat_result((*found[:4], owner, *found[5:])) if path.name == "token" else found
+
+    monkeypatch.setattr(Path, "stat", stat)
+    findings = raftctl("doctor -o json --token-file", str(token), code=None).data["findings"]
+    assert rules == [finding["rule"] for finding in findings]
+
+
+def test_a_local_cluster_is_refused_without_linux(raftctl, tmp_path, monkeypatch):
+    monkeypatch.setattr("raftctl.local_cluster.sys", SimpleNamespace(platform="darwin"))
+    assert "needs Linux" in raftctl("dev up --dir", str(tmp_path / "local"), code=2).err
+    assert not (tmp_path / "local/sandbox.json").exists()

@@ -181,3 +181,7 @@ def test_a_bundle_goes_to_a_pipe_and_names_no_key(cluster, raftctl, clock, monke
     with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as archive:
         whole = b"".join(archive.extractfile(member).read() for member in archive)
     assert (b"kv import" in whole, b"users/ann" in whole) == (True, False)
+
+
+def test_the_write_before_a_refused_removal_is_no_removal():
+    assert merged([action(1, 1, "/v1/barrier", {}, command="member remove 3 # 1a")]) == []

@@ -11,8 +11,9 @@ import pytest
 import respx
 
 from raftctl.config.file import read_config
-from tests.raftctl.fake_cluster import REFUSED, problem, url
+from tests.raftctl.fake_cluster import REFUSED, RespxCluster, problem, url
 
+CLUSTER = RespxCluster
 CONFIRMED = "--yes --confirm demo"
 NODE = httpx.Response(401, json={"code": "unauthorized"})
 WEB_SITE = httpx.Response(404, text="<h1>Not Found</h1>")
@@ -90,6 +91,7 @@ def test_an_endpoint_of_a_context_gets_the_hint_to_name_it(cluster, raftctl):
     assert "add -c demo" in raftctl(f"heartbeat -e {url(1)}", code=12).err
 
 
+@pytest.mark.slow
 def test_a_proxy_gets_brackets_and_its_refusal_is_explained(raftctl, monkeypatch):
     asked = []
 

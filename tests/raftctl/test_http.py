@@ -16,10 +16,13 @@ from raftctl.config.endpoint_url import host_and_port
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from tests.messages import mentions
+from tests.raftctl.fake_cluster import RespxCluster
 
+CLUSTER = RespxCluster
 TLS = "-e https://127.0.0.1:9101 -e https://127.0.0.1:9102 -e https://127.0.0.1:9103"
 
 
+@pytest.mark.slow
 def test_a_stream_over_tls_is_followed(cluster, raftctl):
     event = b'id: e-1\nevent: term\ndata: {"term": 3}\n\n'
     cluster.answers("/v1/events", httpx.Response(200, content=event), method="GET", node=2)
@@ -90,6 +93,7 @@ def authority(tmp_path, monkeypatch):
     return file
 
 
+@pytest.mark.slow
 def test_the_authorities_of_the_system_are_trusted_unless_others_are_named(authority, tmp_path):
     (known,) = context_of(Tls()).get_ca_certs()
     (tmp_path / "others.pem").write_text(certifi.contents(), "ascii")

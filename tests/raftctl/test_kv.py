@@ -114,7 +114,7 @@ def test_a_leader_that_an_endpoint_names_is_followed_without_asking_all_and_reme
     ]
 
 
-def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, raftctl, monkeypatch):
+def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, threads, raftctl, monkeypatch):
     probes, arrived = [], threading.Condition()
 
     def note(request):
@@ -133,6 +133,7 @@ def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluste
         assert arrived.wait_for(lambda: wanted == set(probes), 60), probes
 
 
+@pytest.mark.slow
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, clock, monkeypatch):
     monkeypatch.setattr(key_requests, "_REPORT_AFTER_S", 0.0)
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
@@ -143,6 +144,7 @@ def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, cloc
     assert "unreachable" == raftctl("kv get colour --timeout 5s -o json", code=4).error["code"]
 
 
+@pytest.mark.slow
 def test_a_write_that_is_never_answered_is_7(cluster, raftctl, clock):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 1000, method="PUT")
     raftctl("kv put colour blue --timeout 5s", code=7)

@@ -153,6 +153,7 @@ def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raf
     assert [] == list(tmp_path.glob("*out.jsonl*"))
 
 
+@pytest.mark.slow
 def test_an_import_names_what_it_overwrites_and_skips_what_changes_meanwhile(cluster, keys, raftctl, tmp_path):
     file = tmp_path / "keys.jsonl"
     file.write_text("\n".join(json.dumps({"key": key, "value": "new"}) for key in ("c", "b", "a/1")))
@@ -195,6 +196,7 @@ def test_a_file_from_windows_is_read(encoding):
 _BYTES = st.binary() | st.text().map(str.encode)
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None)
 @given(st.dictionaries(_BYTES.filter(bool), _BYTES))
 def test_any_keys_and_values_survive_the_round_trip(items):
@@ -222,6 +224,7 @@ def test_a_prefix_that_is_taken_for_a_key_is_pointed_out(keys, raftctl, key):
     assert b"a/1" in keys
 
 
+@pytest.mark.slow
 def test_an_export_that_is_cut_at_any_line_is_refused(keys, raftctl, tmp_path):
     file = tmp_path / "keys.jsonl"
     raftctl(f"kv export --to {file}")

@@ -19,7 +19,7 @@ CLUSTER = OperationsCluster
 DRAIN = "drain 1 --yes"
 RESTART = "rolling-restart --yes"
 REPLACE = f"replace-node 3 --with {NEW} --yes --confirm demo"
-POINTS = {DRAIN: 40, RESTART: 66, REPLACE: 66}
+POINTS = {DRAIN: 48, RESTART: 80, REPLACE: 78}
 """More than a run has; a test says so if they grow."""
 EACH_POINT = [(line, point) for line, points in POINTS.items() for point in range(points)]
 
@@ -27,11 +27,13 @@ EACH_POINT = [(line, point) for line, points in POINTS.items() for point in rang
 # -- drain -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_leadership_does_not_go_to_a_node_that_is_drained_already(cluster, raftctl):
     raftctl("drain 2 --yes")
     assert (3, 3) == (raftctl(f"{DRAIN} -o json").data["handed_to"], cluster.leader)
 
 
+@pytest.mark.slow
 def test_leadership_goes_to_a_drained_node_when_there_is_no_other(cluster, raftctl):
     raftctl("drain 2 --yes")
     raftctl("drain 3 --yes")
@@ -51,6 +53,7 @@ def test_a_node_that_cannot_hand_over_campaigns_again(cluster, raftctl):
     assert cluster.nodes[1]["runtime_config"]["enable_elect"] is True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["transfer_timed_out", "election_lost"])
 def test_a_transfer_that_the_successor_misses_is_repeated(cluster, raftctl, code):
     cluster.answers("/v1/trigger/transfer-leader", problem(409, code))
@@ -64,6 +67,7 @@ def test_a_node_without_which_there_is_no_quorum_is_not_drained(cluster, raftctl
     assert {"others-healthy", "quorum-without-target"} <= set(ended.error["rule_ids"])
 
 
+@pytest.mark.slow
 def test_a_learner_is_drained_as_it_neither_leads_nor_campaigns(cluster, raftctl):
     cluster.add_learner()
     raftctl("drain 4 --yes")
@@ -72,12 +76,14 @@ def test_a_learner_is_drained_as_it_neither_leads_nor_campaigns(cluster, raftctl
 # -- rolling-restart -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_each_node_is_restarted_once_and_the_leader_last(cluster, raftctl):
     data = raftctl(f"{RESTART} -o json").data
     assert ([2, 3, 1], [2, 3, 1]) == (data["order"], data["restarted"])
     assert [2, 2, 2] == cluster.starts()
 
 
+@pytest.mark.slow
 def test_a_run_of_no_single_node_is_listed_and_shown_without_one(cluster, raftctl):
     raftctl(RESTART)
     (run,) = read_runs()
@@ -104,6 +110,7 @@ def taken_while_it_led(cluster: OperationsCluster, looks: int, **then: Json) -> 
     cluster.answers("/v1/trigger/transfer-leader", hand_over, node=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", [{"applied": log_id(103)}, {"last_log": log_id(101), "applied": log_id(101)}])
 def test_a_former_leader_is_stopped_when_those_whose_writes_it_took_are_answered(cluster, raftctl, then: dict[str, Json]):
     taken_while_it_led(cluster, 12, **then)
@@ -116,6 +123,7 @@ def test_a_node_is_drained_when_those_whose_writes_it_took_are_answered(cluster,
     assert cluster.nodes[1]["applied"] == log_id(103)
 
 
+@pytest.mark.slow
 def test_a_former_leader_that_does_not_apply_what_it_took_is_not_stopped(cluster, raftctl):
     taken_while_it_led(cluster, 1)
     ended = raftctl(f"{RESTART} --timeout 5s", code=8)
@@ -129,6 +137,7 @@ def test_a_cluster_that_is_not_whole_is_not_restarted(cluster, raftctl):
     assert [1, 1, 1] == cluster.starts()
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
     cluster.target(3)["state"] = "probe"
     cluster.target(3)["lag"] = 5
@@ -146,12 +155,13 @@ def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
     assert cluster.all_run()
 
 
+@pytest.mark.slow
 def test_plan_and_result_say_what_a_restart_of_the_engine_applies(cluster, raftctl):
     cluster.nodes[3]["version"] = "0.1.0"
     steps = " ".join(raftctl("rolling-restart --dry-run -o json").data["steps"])
     assert "restarts only the engine of nodes 2 and 1, which reads node.toml again" in steps
     assert "node 3 runs version 0.1, which reads node.toml only when its process starts" in steps
-    assert "to upgrade, restart the process with --driver command, local or manual" in steps
+    assert "to upgrade, restart the process with --driver command, ssh, local or manual" in steps
     assert "reloaded:  node.toml of nodes 2, 3 and 1 (the processes were not restarted)" in raftctl(RESTART).out
 
 
@@ -174,25 +184,28 @@ def test_settings_that_a_node_did_not_take_up_hold_the_others_up(cluster, raftct
     cluster.answers("/v1/node/start-raft", keeps_its_settings, node=2)
     ended = raftctl(RESTART, code=8)
     assert mentions(ended.err, "old settings", "node 2: listen.management changed")
-    assert "--driver command, local or manual" in ended.err
+    assert "--driver command, ssh, local or manual" in ended.err
     assert [1, 2, 1] == cluster.starts()
 
 
 # -- replace-node ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_context_follows_a_replacement_without_a_further_step(cluster, raftctl):
     assert "context refresh" not in raftctl(REPLACE).out
     assert (":9104" in raftctl.config.read_text(), ":9103" in raftctl.config.read_text()) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_dead_voter_is_replaced(cluster, raftctl):
     cluster.down[3] = httpx.ConnectError("refused")
     raftctl(REPLACE)
     assert [1, 2, 4] == cluster.voters
 
 
-def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl):
+@pytest.mark.slow
+def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl, clock):
     def stays_behind(_request):
         reply = cluster._membership_learners(1, {"id": 4})
         cluster.target(4).update(state="probe", lag=100)
@@ -217,13 +230,14 @@ def test_a_voter_is_no_new_node(cluster, raftctl):
 # -- all of them -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", POINTS)
 def test_the_points_cover_a_whole_run(cluster, raftctl, killer, line: str):
     killer.kills(line, None)
     assert POINTS[line] - 12 < killer.count < POINTS[line]
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize(("line", "point"), EACH_POINT)
 def test_a_run_that_died_is_finished_or_undone(cluster, killer, line: str, point: int, verb: str):

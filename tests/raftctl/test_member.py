@@ -19,6 +19,7 @@ def test_a_learner_is_added(cluster, raftctl):
     assert body["expect"]["membership_log_id"] == {"term": 0, "node_id": 0, "index": 1}
 
 
+@pytest.mark.slow
 def test_a_learner_that_lags_is_not_promoted(cluster, raftctl, clock):
     cluster.add_learner()
     cluster.target(4).update(lag=6000)
@@ -52,6 +53,7 @@ def test_what_would_lose_the_quorum_is_refused(cluster, raftctl, verb, prepare):
     assert [] == cluster.mutations
 
 
+@pytest.mark.slow
 def test_a_change_while_another_one_is_under_way_is_refused(cluster, raftctl, clock):
     cluster.nodes[1]["membership"]["committed"] = False
     assert "config-settled" in raftctl("member remove 3 --yes --confirm demo -o json", code=5).error["rule_ids"]
@@ -79,8 +81,14 @@ def test_several_members_are_removed_under_one_plan(cluster, raftctl):
         cluster.answers(f"/v1/membership/{node}", gone, method="DELETE")
     raftctl("member remove 1 2 3 --yes --confirm demo", code=5)
     raftctl("member remove 1 3 --yes --confirm demo")
-    assert cluster.paths == ["/v1/membership/3", "/v1/membership/1"]
+    assert cluster.paths == ["/v1/barrier", "/v1/membership/3", "/v1/barrier", "/v1/membership/1"]
     assert raftctl("context show -o json").data["endpoints"] == ["http://127.0.0.1:9102"]
+
+
+def test_a_voter_that_is_down_leaves_without_a_write(cluster, raftctl):
+    cluster.down[3] = REFUSED
+    raftctl("member demote 3 --yes --confirm demo")
+    assert cluster.paths == ["/v1/membership/voters"]
 
 
 def test_the_last_voter_stays(cluster, raftctl):
@@ -140,6 +148,7 @@ def test_several_nodes_become_voters_in_one_change(cluster, raftctl):
     assert [body.get("id") or body["voters"] for *_, body in cluster.mutations] == [4, 5, [1, 2, 3, 4, 5]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [["add {} --voter"], ["add {}", "promote 4 5"]])
 def test_a_change_waits_until_a_slow_voter_knows_the_one_before(cluster, raftctl, clock, lines):
     def lag(request):
@@ -170,8 +179,9 @@ def test_no_node_is_promoted_after_the_voters_changed(cluster, raftctl):
     assert cluster.paths == ["/v1/membership/learners"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lag", "code", "voters"), [(0, 0, [1, 2, 3, 4, 5]), (6000, 5, [1, 2, 3])])
-def test_several_learners_are_promoted_together_or_not_at_all(cluster, raftctl, lag, code, voters):
+def test_several_learners_are_promoted_together_or_not_at_all(cluster, raftctl, clock, lag, code, voters):
     with_new_nodes(cluster)
     cluster.learners = [4, 5]
     cluster.lead(1)
@@ -180,6 +190,7 @@ def test_several_learners_are_promoted_together_or_not_at_all(cluster, raftctl, 
     assert cluster.voters == voters
 
 
+@pytest.mark.slow
 def test_adding_voters_again_asks_nothing_and_says_so_once(cluster, raftctl):
     line = f"member add {with_new_nodes(cluster)} --voter"
     raftctl(f"{line} --yes")

@@ -190,7 +190,7 @@ def test_the_snapshot_and_the_log_of_the_leader_must_leave_no_gap(snapshot, purg
     "observed, verdict, advised",
     {
         "no leader": (poll(leader=None), "fail", []),
-        "the leader is damaged": (poll(own={1: DAMAGED}), "fail", ["transfer-leader"]),
+        "the leader is damaged": (poll(own={1: DAMAGED}), "fail", ["trigger transfer-leader"]),
         "only the target is intact": (poll(own={1: DAMAGED, 2: DAMAGED}), "fail", ["doctor"]),
         "the intact voter is silent": (poll(own={1: DAMAGED}, silent=[2]), "fail", ["doctor"]),
         "the damaged leader is the target": (poll(leader=3, own={3: DAMAGED}), "ok", []),
@@ -239,6 +239,7 @@ def test_the_target_needs_space_for_what_it_receives(leader, target, data_bytes)
     {
         "it has a full snapshot": ({}, {}, 0),
         "it sends its database file": (CHECKPOINT, {}, 0),
+        "a node of 0.4 takes that file too": (CHECKPOINT, {"version": "0.4.0"}, 0),
         "it must take a full snapshot": (CHECKPOINT, {"version": "0.3.0"}, ROWS),
     },
 )
@@ -251,7 +252,7 @@ def test_the_leader_needs_space_for_what_it_sends(leader, target, snapshot_bytes
 @cases(
     "observed, words, advised",
     {
-        "the leader is full": (poll(own={1: {"free_bytes": 5}}), "5 B free on node 1", ["transfer-leader"]),
+        "the leader is full": (poll(own={1: {"free_bytes": 5}}), "5 B free on node 1", ["trigger transfer-leader --to 2"]),
         "the target is full": (poll(own={3: {"free_bytes": 5}}), "5 B", []),
         "the full target leads": (poll(leader=3, own={3: {"free_bytes": 5}}), "5 B", []),
         "the target is silent": (poll(silent=[3]), "unknown", []),
@@ -272,11 +273,11 @@ FENCED = poll(own={3: RECOVERING | OLDER_COPY})
     {
         "no run": (poll(), False, "ok", []),
         "no node answers": (NOBODY, False, "ok", []),
-        "a permission": (poll(replication={3: ARMED}), False, "fail", ["allow-next-revert --to 3 --no-allow"]),
+        "a permission": (poll(replication={3: ARMED}), False, "fail", ["trigger allow-next-revert --to 3 --no-allow"]),
         "a recovery": (poll(own={3: RECOVERING}), False, "fail", ["health --wait"]),
         "a recovery that can end": (poll(own={3: RECOVERING}), True, "fail", ["health --wait"]),
         "an engine that cannot start": (poll(own={3: RECOVERING | {"alarms": [{"code": "cannot_start"}]}}), False, "ok", []),
-        "an older copy that stays": (FENCED, False, "fail", ["rejoin-node 3 --blank"]),
+        "an older copy that stays": (FENCED, False, "fail", ["rejoin-node 3"]),
         "an older copy that is set aside": (FENCED, True, "ok", []),
     },
 )

@@ -77,6 +77,7 @@ def test_all_members_of_the_confirmed_cluster_are_found(mixed, raftctl):
     assert [1, 2] == [node for _, node, _, _ in mixed.mutations]
 
 
+@pytest.mark.slow
 def test_the_cluster_of_a_context_is_remembered_when_only_a_stranger_answers(cluster, raftctl):
     raftctl("status")
     stray(cluster, 3)
@@ -166,7 +167,7 @@ def test_nodes_of_a_replaced_cluster_are_named_so_and_never_hide_the_new_one(clu
     assert fixes == {join}
 
 
-def test_a_lost_node_that_returns_does_not_hide_the_member_that_took_its_id(cluster, raftctl):
+def test_a_lost_node_that_returns_does_not_hide_the_member_that_took_its_id(cluster, threads, raftctl):
     """Node 3 has another address in the new cluster, and its old machine still answers at the
     endpoint.
     """
@@ -246,6 +247,7 @@ def test_two_clusters_of_one_name_both_hold_writes(cluster, raftctl):
     assert "each may hold writes" in fixes(raftctl)["one-cluster"]
 
 
+@pytest.mark.slow
 def test_an_empty_cluster_in_place_of_the_known_one_is_a_problem_until_it_is_accepted(cluster, raftctl):
     raftctl("status")
     for status in cluster.nodes.values():
@@ -282,7 +284,7 @@ def test_doctor_of_a_member_without_its_disk_advises_no_init(cluster, raftctl, c
     lose_disk(cluster, 3)
     found = raftctl(f"doctor {context}-e {url(3)} -o json", code=11).data["findings"]
     (fix,) = {one["fix"] for one in found}
-    assert fix.endswith(f": raftctl rejoin-node 3 --blank {context}-e {url(1)}")
+    assert fix.endswith(f": raftctl rejoin-node 3 {context}-e {url(1)}")
     assert "has member 3" in found[0]["evidence"]
     assert fix == raftctl(f"init {context}-e {url(3)} -o json", code=5).error["hint"]
 
@@ -292,7 +294,10 @@ def test_a_learner_without_its_disk_is_readmitted(cluster, raftctl):
     cluster.lead(1)
     raftctl("status")
     lose_disk(cluster, 3)
-    assert "raftctl allow-next-revert --to 3" in raftctl(f"doctor -e {url(3)} -o json", code=11).data["findings"][0]["fix"]
+    assert (
+        "raftctl trigger allow-next-revert --to 3"
+        in raftctl(f"doctor -e {url(3)} -o json", code=11).data["findings"][0]["fix"]
+    )
 
 
 def test_doctor_of_one_unknown_empty_node_names_the_other_members_first(cluster, raftctl):

@@ -53,7 +53,9 @@ def test_a_leader_that_is_followed_is_not_called_missing(cluster, raftctl, clock
     result = raftctl(command, code=code)
     printed = " ".join((result.out + result.err).split())
     assert FOLLOWED in printed
-    assert [] == [claim for claim in ("no leader (", "no node leads", "raftctl elect", "no_quorum") if claim in printed]
+    assert [] == [
+        claim for claim in ("no leader (", "no node leads", "raftctl trigger elect", "no_quorum") if claim in printed
+    ]
 
 
 def test_programs_get_the_released_condition_for_a_leader_that_does_not_answer(cluster, raftctl):
@@ -66,9 +68,10 @@ def test_programs_get_the_released_condition_for_a_leader_that_does_not_answer(c
 def test_an_election_is_advised_once_the_followers_have_forgotten_their_leader(cluster, raftctl):
     cluster.lead(None)
     cluster.down[1] = REFUSED
-    assert findings(raftctl)["leader"]["fix"] == "raftctl elect --node 2"
+    assert findings(raftctl)["leader"]["fix"] == "raftctl trigger elect --node 2"
 
 
+@pytest.mark.slow
 def test_the_advice_leads_from_a_moved_endpoint_to_a_corrected_membership(cluster, raftctl):
     token = raftctl.config.with_name("token")
     token.touch(0o600)
@@ -100,6 +103,7 @@ def test_a_member_that_answers_at_its_stored_address_has_not_moved(cluster, raft
     assert findings(raftctl) == {}
 
 
+@pytest.mark.slow
 def test_a_balancer_is_named_once_in_the_search_for_a_node(cluster, raftctl):
     cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
     forward(cluster, 1, 2)
@@ -111,6 +115,7 @@ def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl
     assert findings(raftctl, f"-c demo -e {url(1)}") == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_what_a_context_lacks_does_not_depend_on_the_choice_of_its_balancer(cluster, raftctl, node):
     name_only(raftctl, url(ELSEWHERE))

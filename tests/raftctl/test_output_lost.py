@@ -15,6 +15,8 @@ from raftctl.runbook.journal import read_runs
 from tests.raftctl.broken_stream import Broken
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 TROUBLES = [errno.EPIPE, errno.ENOSPC, errno.EIO]

@@ -21,6 +21,7 @@ def here(raftctl, tmp_path, monkeypatch):
     raftctl("cluster new orders localhost")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "name"),
     [
@@ -39,6 +40,7 @@ def test_a_replaced_file_keeps_its_owner_group_and_mode(raftctl, here, line, nam
     assert (path.stat().st_uid, path.stat().st_gid, path.stat().st_mode & 0o777) == (*ids, 0o640)
 
 
+@pytest.mark.slow
 def test_a_link_to_a_replaced_file_stays_a_link(raftctl, here):
     link = Path("orders-1/tokens")
     link.unlink()
@@ -48,6 +50,7 @@ def test_a_link_to_a_replaced_file_stays_a_link(raftctl, here):
     assert "shop" in link.read_text()
 
 
+@pytest.mark.slow
 def test_a_file_system_without_locks_is_a_warning(raftctl, here, monkeypatch):
     def flock(_descriptor, _operation):
         raise OSError(errno.ENOLCK, "No locks available")

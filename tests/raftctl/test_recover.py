@@ -300,7 +300,7 @@ def test_the_latest_start_counts_that_any_survivor_knows():
     ("status", "message"),
     [
         ({"cluster_id": "e" * 32}, "raft-engine new-cluster --config node.toml --join"),
-        ({"incarnation": "e" * 32}, "raftctl rejoin-node 2 --blank"),
+        ({"incarnation": "e" * 32}, "raftctl rejoin-node 2"),
         (None, "start node 2"),
     ],
 )
@@ -318,6 +318,7 @@ def test_a_node_that_cannot_take_part_is_named_with_the_remedy(raftctl, reported
     assert cluster.mutations == []
 
 
+@pytest.mark.slow
 def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, reported, cluster):
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     new_id = decode_plan((reported / "plan.json").read_bytes()).new_cluster_id
@@ -339,6 +340,7 @@ def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, rep
     assert "has 2 voters: nodes 1 and 4" in got.out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("leader", "named"), [(1, [3]), (2, [2, 3])])
 def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, reported, cluster, leader, named):
     raftctl("status")  # the context is pinned to another cluster
@@ -356,6 +358,7 @@ def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, report
     assert "pinned" not in raftctl("kv put key value").err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["after membership/learners", "after membership/voters", "after barrier"])
 def test_finishing_again_needs_no_journal(raftctl, reported, cluster, killer, point):
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")

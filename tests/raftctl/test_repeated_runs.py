@@ -23,6 +23,8 @@ from tests.raftctl.killing import the_run
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 YES = "--yes --confirm demo"
 REJOIN = f"rejoin-node 3 {YES}"
@@ -89,7 +91,7 @@ def test_a_restart_that_left_no_node_stopped_starts_anew_and_closes_the_dead_run
         assert sorted(run.outcome for run in read_runs()) == ["done", "taken_over"]
 
 
-@pytest.mark.parametrize("point", ["before node/stop-raft", "before barrier", "before node/wipe", "after node/start-raft"])
+@pytest.mark.parametrize("point", ["before node/stop-raft", "before barrier#2", "before node/wipe", "after node/start-raft"])
 @pytest.mark.parametrize("then", ["runs resume {run}", REJOIN])
 def test_a_run_that_a_colleague_has_finished_is_closed_and_changes_nothing(cluster, raftctl, killer, colleague, point, then):
     killer.kills(REJOIN, point)
@@ -106,14 +108,14 @@ def test_a_run_that_a_colleague_has_finished_is_closed_and_changes_nothing(clust
 
 
 def test_a_rebuild_that_left_no_record_is_seen_on_the_node(cluster, raftctl, killer, colleague):
-    killer.kills(REJOIN, "before barrier")
+    killer.kills(REJOIN, "before barrier#2")
     colleague(f"{REJOIN} --override no-lock")
     del cluster.keys[PAST_RUNS_KEY]
     assert (killer.go_on("resume").data["changed"], cluster.wipes) == (False, 1)
 
 
 def test_a_node_that_is_damaged_since_the_colleague_finished_is_rebuilt(cluster, raftctl, killer, colleague):
-    killer.kills(REJOIN, "before barrier")
+    killer.kills(REJOIN, "before barrier#2")
     colleague(f"{REJOIN} --override no-lock")
     cluster.nodes[3]["alarms"] = [{"code": "state_damaged", "detail": "d", "hint": "", "node": 3}]
     raftctl(REJOIN)
@@ -121,8 +123,8 @@ def test_a_node_that_is_damaged_since_the_colleague_finished_is_rebuilt(cluster,
 
 
 def test_a_run_that_a_colleague_has_taken_over_is_not_resumed(cluster, raftctl, killer, colleague):
-    killer.kills(REJOIN, "before barrier")
-    cluster.answers("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
+    killer.kills(REJOIN, "before barrier#2")
+    cluster.answers("/v1/digest", problem(500, "internal"), method="GET", node=3)
     colleague(f"{REJOIN} --override no-lock", code=9)
     assert "taken over" in killer.go_on("resume", code=5).error["message"]
     assert (the_run().outcome, cluster.wipes) == ("taken_over", 1)
@@ -182,7 +184,7 @@ def test_an_undone_run_says_where_it_failed_and_whether_to_retry(cluster, raftct
 
 
 def test_a_run_that_needs_attention_names_the_command_that_continues_it(cluster, raftctl):
-    cluster.answers("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
+    cluster.answers_later("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
     error = raftctl(f"{REJOIN} -o json", code=9).error
     assert fields(error) == ("prove", True, [["raftctl", "runs", "resume", error["run"]]])
 
@@ -191,7 +193,7 @@ def test_an_interrupted_run_is_named(cluster, raftctl):
     def interrupt(_request):
         raise KeyboardInterrupt
 
-    cluster.answers("/v1/barrier", interrupt)
+    cluster.answers_later("/v1/barrier", interrupt)
     error = raftctl(f"{REJOIN} -o json", code=130).error
     assert (error["run"], error["step"]) == (the_run().run_id, "protect")
 

@@ -35,6 +35,7 @@ _KEYS = st.binary(min_size=1, max_size=2)
 _VALUES = st.sampled_from([b"", b"x", b"y", b"z" * 400_000])
 
 
+@pytest.mark.slow
 @given(st.dictionaries(_KEYS, _VALUES, max_size=12), st.dictionaries(_KEYS, _VALUES, max_size=12))
 @settings(max_examples=60, deadline=None)
 def test_what_differs_is_found_and_makes_the_keys_what_they_were(wanted, present):
@@ -166,6 +167,7 @@ def test_damage_at_the_end_of_the_file_changes_nothing(raftctl, cluster, file):
     assert cluster.keys == {}
 
 
+@pytest.mark.slow
 def test_a_failure_says_how_much_was_written(raftctl, cluster, file, monkeypatch, clock):
     monkeypatch.setattr(key_changes, "_BATCH_KEYS_MAX", 1)
     cluster.answers("/v1/kv", cluster._key_value, *[lambda _: problem(503, "no_leader")] * 1000)

@@ -99,9 +99,7 @@ def test_a_node_that_no_other_cluster_counts_on_is_accepted(observed, cluster_id
     assert (found.verdict, found.overridable) == ("ok", True)
 
 
-@pytest.mark.parametrize(
-    ("leader", "advised"), [(3, f"rejoin-node 2 --blank -c prod -e {url(3)}"), (None, "recover plan REPORT")]
-)
+@pytest.mark.parametrize(("leader", "advised"), [(3, f"rejoin-node 2 -c prod -e {url(3)}"), (None, "recover plan REPORT")])
 def test_a_member_of_a_running_cluster_is_sent_back_to_it(leader, advised):
     found = living(poll(leader=leader, silent=[2]))
     assert (found.verdict, found.overridable, commands(found)) == ("fail", False, [advised])

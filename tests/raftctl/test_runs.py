@@ -20,6 +20,8 @@ from tests.raftctl.fake_cluster import problem
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 from tests.raftctl.saved_files import as_saved
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 

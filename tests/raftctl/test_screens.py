@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
+from rich.progress import Progress
 
 from raft_engine.common import progress
 from raftctl.errors import ExitCode
@@ -67,6 +68,7 @@ def test_a_question_fits_with_its_plan(cluster, screen, line):
     assert re.search(r"^\d+ (of \d+ )?checks? passed\.$", shown, re.MULTILINE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [(2,), (2, 3), (1, 2)])
 @pytest.mark.parametrize("line", [*CHANGES, "rejoin-node 3 --blank"])
 def test_a_refusal_fits(cluster, screen, line, down):
@@ -77,7 +79,7 @@ def test_a_refusal_fits(cluster, screen, line, down):
 def test_only_the_rules_that_fail_are_shown(cluster, screen):
     cluster.nodes[3]["free_bytes"] = 1000
     shown = screen("rejoin-node 3")[1]
-    assert "9 of 10 checks passed.\n  fail  space: " in shown
+    assert "10 of 11 checks passed.\n  fail  space: " in shown
     assert "no-lock" not in shown
 
 
@@ -89,6 +91,7 @@ def test_the_table_of_rules_is_shown_on_request(cluster, screen, line, option):
     assert not NOTATION.search(shown)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["probe", "snapshot", "unreachable", "reverted"])
 @pytest.mark.parametrize("line", ["status", "health", "doctor", "top --count 1", "transfer-leader 3", "rolling-restart"])
 def test_no_screen_has_private_notation(cluster, raftctl, line, state):
@@ -133,6 +136,21 @@ def test_a_line_for_a_file_is_not_folded():
     assert folded(Verbatim("a b " * 30), 20) == "a b " * 30
 
 
+def test_a_bar_that_is_interrupted_as_it_appears_is_erased(monkeypatch, capsys):
+    start = Progress.start
+
+    def interrupted(bar):
+        start(bar)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Progress, "start", interrupted)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    with pytest.raises(KeyboardInterrupt), progress.ProgressBar(quiet=False, color=False):
+        pass
+    assert capsys.readouterr().err.endswith("\x1b[2K")
+
+
 def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
     now = SimpleNamespace(seconds=0.0)
     monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now.seconds))
@@ -150,6 +168,7 @@ def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
     assert "22 %, 1.0 KiB of 2.0 KiB sent, 6.9 s left" in shown
 
 
+@pytest.mark.slow
 def test_adding_a_member_shows_its_catch_up(cluster, raftctl):
     def accepted(_request):
         row = {"state": "snapshot", "snapshot_sent_bytes": 1024, "snapshot_size_bytes": 2048}
@@ -183,7 +202,7 @@ def test_purging_what_is_purged_asks_nothing(cluster, raftctl):
 
 def test_purging_all_without_snapshots_advises_snapshots_of_all(cluster, raftctl):
     cluster.nodes[1]["snapshot"] = None
-    assert "raftctl snapshot --all" in raftctl("purge-log --upto snapshot --all --yes", code=5).err
+    assert "raftctl trigger snapshot --all" in raftctl("purge-log --upto snapshot --all --yes", code=5).err
 
 
 def test_a_node_that_is_down_has_no_lag_and_a_blank_one_is_no_learner(cluster, raftctl):

@@ -32,16 +32,19 @@ def cli_page():
     return next(text for path, text in generate_programs.pages().items() if path.name == "cli.md")
 
 
+@pytest.mark.slow
 def test_every_command_has_an_example():
     assert "raftctl rejoin-node 3 --dry-run" in cli_page()
 
 
+@pytest.mark.slow
 def test_an_installed_program_prints_the_reference_of_all_commands(raftctl):
     text = raftctl("help cli").out
     assert "### rejoin-node\n" in text
     assert cli_page().partition("### rejoin-node\n")[2].strip() in text
 
 
+@pytest.mark.slow
 def test_a_context_is_added_used_shown_and_removed(raftctl):
     raftctl("context add other -e http://10.0.0.1:9101 -e http://10.0.0.2:9101")
     raftctl("context use other")
@@ -76,6 +79,7 @@ def test_help_lists_every_command_under_its_heading(raftctl):
         assert word in out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", ["runs", "trigger", "explain member"])
 def test_a_group_without_a_command_is_one_document_with_json_and_its_help_without(raftctl, group):
     error = raftctl(f"-o json {group}", code=2).error
@@ -107,6 +111,18 @@ def test_init_of_another_cluster_than_the_one_named_is_refused(cluster, raftctl,
     assert [] == cluster.mutations
     raftctl("init --yes --confirm demo")
     assert ["/v1/init"] == cluster.paths
+
+
+@pytest.mark.parametrize("first", ["version", "context use demo"])
+@pytest.mark.parametrize("options", ["", "-e 127.0.0.1:9101,127.0.0.1:9102,127.0.0.1:9103"])
+def test_init_asks_before_it_replaces_a_known_cluster(cluster, raftctl, request, first, options):
+    raftctl("status")
+    request.getfixturevalue("blank")
+    raftctl(first)
+    assert raftctl(f"init {options} -o json", code=2).error["code"] == "confirmation_needed"
+    assert cluster.mutations == []
+    assert "first-cluster" in raftctl(f"init {options} --yes").err
+    assert cluster.paths == ["/v1/init"]
 
 
 def test_an_init_of_a_cluster_that_is_formed_changes_nothing(cluster, raftctl):
@@ -184,6 +200,7 @@ def test_the_version_is_an_option_too(raftctl, line):
     assert raftctl("version").out == raftctl(line).out
 
 
+@pytest.mark.slow
 def test_the_option_for_the_version_obeys_the_others(raftctl):
     assert "version" == raftctl("--version -o json").document["kind"]
     assert raftctl("-o name --version").out == raftctl("version -o name").out
@@ -261,6 +278,7 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
     assert "raftctl doctor -c dev" in caught.value.hint
 
 
+@pytest.mark.slow
 def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_purged_again(raftctl, monkeypatch, tmp_path):
     directory = tmp_path / "dev"
     Sandbox.create(directory, 2, free_sandbox_port())
@@ -283,6 +301,7 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
     assert not directory.exists()
 
 
+@pytest.mark.slow
 def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch, tmp_path):
     waits_s, poll = iter([0.0, 60.0]), local_cluster.poll  # after SIGTERM, after SIGKILL
     monkeypatch.setattr(local_cluster, "poll", lambda _seconds, every_s: poll(next(waits_s), every_s=every_s))
@@ -294,6 +313,19 @@ def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch
         node.pid, node.began = process.pid, local_cluster._began(process.pid)
         sandbox._save()
         assert mentions(raftctl(f"dev down --dir {sandbox.directory}").err, "node 1", "killed")
+
+
+def test_a_start_writes_the_files_of_a_deleted_node_again_and_keeps_edited_ones(monkeypatch, tmp_path):
+    monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
+    monkeypatch.setattr(subprocess, "Popen", lambda *_, **__: local_cluster.NodeProcess("", ""))
+    sandbox = Sandbox.create(tmp_path / "dev", 2, 9101)
+    deleted, edited = sorted(sandbox.directory.glob("*/node.toml"))
+    text = deleted.read_text()
+    deleted.unlink()
+    deleted.parent.rmdir()
+    edited.write_text("# edited")
+    assert (sandbox.start(1), sandbox.start(2)) == (True, True)
+    assert (deleted.read_text(), edited.read_text()) == (text, "# edited")
 
 
 def test_stopping_a_local_cluster_that_is_not_there_is_done(raftctl, tmp_path):
@@ -309,6 +341,7 @@ def sandbox(raftctl, monkeypatch, tmp_path):
     return made
 
 
+@pytest.mark.slow
 def test_a_dry_run_of_dev_down_says_what_it_would_remove(raftctl, sandbox):
     line = f"dev down --dir {sandbox.directory} --purge --dry-run"
     output = raftctl(line).out
@@ -343,8 +376,8 @@ def test_no_time_between_two_polls_or_for_watching_is_2(cluster, raftctl, monkey
 
 
 @pytest.mark.parametrize("time", ["0", "0s"])
-def test_no_time_for_an_effect_is_one_poll(cluster, raftctl, monkeypatch, time):
-    monkeypatch.setattr("time.sleep", lambda _: pytest.fail("it waits"))
+def test_no_time_for_an_effect_is_one_poll(cluster, raftctl, clock, monkeypatch, time):
+    monkeypatch.setattr(clock, "sleep", lambda _: pytest.fail("it waits"))
     raftctl(f"health --wait --timeout {time}")
 
 
@@ -371,6 +404,8 @@ def test_the_credentials_of_another_cluster_are_no_business_of_the_local_one(clu
     (tmp_path / "token").write_text("s3cret", "ascii")
     endpoint = 'endpoints = ["https://10.0.0.1:9101"]\ntoken-file = "token"\n'
     raftctl.config.write_text(f'current-context = "orders"\n[contexts.orders]\n{endpoint}', "utf-8")
-    sandbox = SimpleNamespace(endpoints=[url(1)], check_alive=lambda: None, all_listen=lambda: True, client_files=None)
+    sandbox = SimpleNamespace(
+        endpoints=[url(1)], check_alive=lambda: None, is_listening=bool, state=SimpleNamespace(nodes=[1]), client_files=None
+    )
     assert dev._wait_until_healthy(Session(Flags()), sandbox).leader is not None
     assert [] == [headers["authorization"] for headers in cluster.headers if "authorization" in headers]

@@ -17,6 +17,7 @@ WORDS = st.lists(
 )
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=examples(300), deadline=None, database=None)
 @given(WORDS)
@@ -25,6 +26,7 @@ def test_what_is_quoted_is_taken_as_it_is(words):
     assert not list(doubts_about(shlex.join(words), {"node"}, "here"))
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=examples(200), deadline=None, database=None)
 @given(WORDS, st.sampled_from(["&&", "||", "| cat", "; cat", "> /x", ">>/x", "2>&1", "< /in"]), WORDS)

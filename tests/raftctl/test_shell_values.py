@@ -77,6 +77,7 @@ def driver(entry: NodeEntry, cluster: str = "demo") -> CommandDriver:
     return CommandDriver(client, 3, cluster, entry, lambda _seconds: lambda: True, lambda _line: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", REASONS)
 def test_the_documented_ssh_driver_takes_any_reason(ssh, reason):
     lever = driver(example())
@@ -89,6 +90,7 @@ def test_the_documented_ssh_driver_takes_any_reason(ssh, reason):
     assert not (ssh / "pwned").exists()
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=60, deadline=None, database=None)
 @given(st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), max_size=12))
@@ -107,6 +109,7 @@ def test_a_value_arrives_unchanged_wherever_it_stands(value):
         "sh -c 'echo $(echo {reason})'",
         "sh -c 'echo `echo {reason}`'",
         "sh -c 'echo \\{reason}'",
+        "ssh n3 flock lock -c \"'echo {reason}'\"",
         "sh -c 'true # {reason}'",
         "su -c 'sh -c \"echo {reason}\"'",
     ],
@@ -114,6 +117,10 @@ def test_a_value_arrives_unchanged_wherever_it_stands(value):
 def test_two_shells_get_no_character_that_they_interpret(template):
     words = words_of(template, {"reason": "-a'b\"; $(touch pwned)\ntouch pwned"}, "here")
     assert "_a_b__ __touch pwned__touch pwned" in words[-1]
+
+
+def test_flock_gets_a_value_quoted_for_its_shell():
+    assert words_of("flock lock -c 'echo {reason}'", {"reason": "a; b"}, "here")[-1] == "echo 'a; b'"
 
 
 def test_a_program_without_a_shell_gets_the_value_itself():
@@ -151,6 +158,7 @@ def run_step(raftctl, ssh, command: str, value: str, *, code: int = 0):
     return raftctl("runbook run --yes", str(book), "--set", f"x={value}", code=code)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", REASONS)
 @pytest.mark.parametrize("command", ["ssh n{node} systemctl note '\"{x}\"'", "ssh n{node} \"systemctl note '{x}'\""])
 def test_a_quoted_parameter_arrives_as_it_was_typed(cluster, raftctl, ssh, command, text):
@@ -159,6 +167,7 @@ def test_a_quoted_parameter_arrives_as_it_was_typed(cluster, raftctl, ssh, comma
     assert not (ssh / "pwned").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "words"),
     [
@@ -179,6 +188,7 @@ def test_a_parameter_without_quotes_is_words_and_no_command(cluster, raftctl, ss
     assert not (ssh / "pwned").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["ssh n{node} {x}", "sh -c {x}", "sh -c '{x}'"])
 def test_a_parameter_that_is_the_whole_script_is_one(cluster, raftctl, ssh, command):
     run_step(raftctl, ssh, command, "systemctl stop a && systemctl start a")

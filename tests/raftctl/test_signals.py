@@ -88,11 +88,13 @@ def sends(number: int, and_then):
     return send
 
 
+@pytest.mark.slow
 def test_an_interrupt_at_the_very_first_import_is_130_in_one_line():
     ran = subprocess.run([sys.executable, "-c", LOADING, "version"], capture_output=True, text=True, check=False)
     assert (-signal.SIGINT, "error: interrupted\n") == (ran.returncode, ran.stderr)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["kv get a --request-timeout 60s", "status --watch --request-timeout 60s"])
 def test_ctrl_c_ends_the_loop_of_a_shell_not_only_one_round(command):
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -113,6 +115,7 @@ def test_ctrl_c_ends_the_loop_of_a_shell_not_only_one_round(command):
     assert 130 == (os.waitstatus_to_exitcode(status) % 256 if os.WIFEXITED(status) else 128 + os.WTERMSIG(status))
 
 
+@pytest.mark.slow
 def test_an_interrupt_while_a_module_is_loaded_comes_when_it_is_there():
     ran = subprocess.run([sys.executable, "-c", ASKING], capture_output=True, text=True, check=False)
     assert ("130 True\n", "error: interrupted\n") == (ran.stdout, ran.stderr)
@@ -225,6 +228,7 @@ def test_of_several_changes_all_are_named_whose_outcome_is_not_known():
     assert "interrupted" == changes.interrupted().message
 
 
+@pytest.mark.slow
 def test_going_on_with_a_run_says_what_was_sent_when_it_is_interrupted_before_it_began(cluster, raftctl):
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
@@ -235,6 +239,7 @@ def test_going_on_with_a_run_says_what_was_sent_when_it_is_interrupted_before_it
     assert advised(error) == [f"raftctl runs show {run.run_id}"]
 
 
+@pytest.mark.slow
 def test_an_interrupt_after_the_answer_changes_no_code(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(Session, "close", sends(signal.SIGINT, Session.close))
     raftctl("status")
@@ -252,6 +257,7 @@ def test_an_interrupt_while_the_result_is_printed_does_not_change_the_exit_code(
     raftctl("status", code=130)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_after_a_run_has_ended_changes_no_code(cluster, raftctl, monkeypatch, number):
     monkeypatch.setattr(ClusterLock, "release", sends(number, ClusterLock.release))
@@ -261,6 +267,7 @@ def test_a_signal_after_a_run_has_ended_changes_no_code(cluster, raftctl, monkey
     assert {"undone", "done"} == {each.outcome for each in read_runs()}
 
 
+@pytest.mark.slow
 def test_a_terminal_that_is_gone_ends_no_run(cluster, raftctl):
     def hang_up(request: httpx.Request) -> httpx.Response:
         signal.raise_signal(signal.SIGHUP)

@@ -48,6 +48,7 @@ def test_what_is_about_a_slow_node_is_done(slow, raftctl, line):
     raftctl(line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["rejoin-node 3 --yes --confirm demo", "member demote 3 --yes --confirm demo"])
 def test_nothing_is_refused_for_another_voter_that_is_slow(cluster, slow, raftctl, line):
     slow.add(2)
@@ -57,7 +58,7 @@ def test_nothing_is_refused_for_another_voter_that_is_slow(cluster, slow, raftct
 
 def test_a_cluster_is_formed_with_a_slow_node_that_no_configuration_names_yet(cluster, slow, raftctl):
     for node in cluster.nodes.values():
-        node["membership"] = {}
+        node.update(membership={}, cluster_id="")
     slow.add(3)
     raftctl("init", code=None)
     assert ["1", "2", "3"] == sorted(cluster.mutations[0][3]["members"])

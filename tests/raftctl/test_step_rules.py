@@ -16,6 +16,8 @@ from tests.raftctl.killing import the_run
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, CommandError, RejoinCluster
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 YES = "--yes --confirm demo"
 REJOIN = f"rejoin-node 3 {YES}"
@@ -48,7 +50,7 @@ def commands(cluster, raftctl, killer, monkeypatch):
     return instead
 
 
-@pytest.mark.parametrize("point", ["before node/stop-raft", "before barrier", "before node/wipe"])
+@pytest.mark.parametrize("point", ["before node/stop-raft", "before barrier#2", "before node/wipe"])
 def test_a_resumed_rejoin_waits_while_the_quorum_needs_its_node(cluster, killer, point):
     assert killer.kills(REJOIN, point)
     cluster._start_raft(3, {})
@@ -158,7 +160,7 @@ def test_other_runbooks_wait_for_a_quorum_too(raftctl, killer, line, point, node
 
 
 def test_a_run_past_its_point_of_no_return_begins_no_rollback_while_its_node_is_down(cluster, killer):
-    assert killer.kills(REJOIN, "before barrier#2")
+    assert killer.kills(REJOIN, "before barrier#3")
     dies(cluster, 3)
     killer.go_on("resume", code=9)
     assert not the_run().progress.undoing

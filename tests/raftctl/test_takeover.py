@@ -20,6 +20,8 @@ from tests.raftctl.killing import dies, expire
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = RejoinCluster
 YES = "--yes --confirm demo"
 REJOIN = f"rejoin-node 3 {YES}"
@@ -49,7 +51,7 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("stride", [11, pytest.param(1, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("stride", [11, pytest.param(1, marks=pytest.mark.full)])
 @pytest.mark.parametrize("case", CASES)
 def test_the_same_command_finishes_a_run_that_died_at_any_point(raftctl, killer, tmp_path, case, stride):
     kind, line, is_done = CASES[case]
@@ -170,7 +172,7 @@ def test_a_run_that_goes_on_during_the_question_is_left_alone(cluster, raftctl, 
 
 
 def test_a_run_that_needs_attention_is_finished_without_waiting(cluster, raftctl, killer):
-    cluster.answers("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
+    cluster.answers_later("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
     raftctl(REJOIN, code=9)
     shutil.rmtree(runs_path())
     assert raftctl("status -o json").data["run"]["running"] is False
@@ -304,7 +306,7 @@ def test_a_command_line_in_the_lock_is_not_taken_over(cluster, raftctl, killer):
     cluster.rewrite_lock(stage=stage)
     expire(cluster)
     raftctl(REJOIN)
-    assert ["process_3" in run.began["facts"] for run in read_runs()] == [False]
+    assert ["process_3" in run.began.facts for run in read_runs()] == [False]
 
 
 def test_a_run_without_a_quorum_is_finished_on_request(raftctl, killer):

@@ -21,6 +21,8 @@ from tests.certificates import CLIENT, DAY, Authority
 from tests.messages import advised, mentions
 from tests.raftctl.secure_node import SecureNode
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
@@ -30,6 +32,13 @@ def authority(tmp_path_factory):
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory):
     return Authority(tmp_path_factory.mktemp("strangers"), "a stranger")
+
+
+@pytest.fixture(autouse=True)
+def _long_time_limits(monkeypatch):
+    """A handshake on a busy machine must not look like a node that hangs."""
+    for limit in ("config.settings.POLL_TIMEOUT_S", "config.settings.REQUEST_TIMEOUT_S", "client.tls._PROBE_TIMEOUT_S"):
+        monkeypatch.setattr(f"raftctl.{limit}", 60.0)
 
 
 @pytest.fixture
@@ -232,6 +241,7 @@ def test_a_reply_without_a_length_must_end_with_close_notify(raftctl, authority,
 
         def serve():
             connection, _ = listener.accept()
+            listener.close()  # raftctl tries again, and would wait for its time limit
             with context.wrap_socket(connection, server_side=True) as secure:
                 secure.recv(65536)
                 secure.sendall(b'HTTP/1.1 200 OK\r\netag: "7"\r\nx-raft-node: 1\r\n\r\nhalf')

@@ -182,6 +182,7 @@ def test_a_parameter_that_is_missing_or_unknown(cluster, raftctl, book, more: st
     assert why in raftctl(f"runbook run {path} --yes {more}", code=2).err
 
 
+@pytest.mark.slow
 def test_a_step_that_fails_has_the_steps_before_it_undone(cluster, raftctl, book, tmp_path: Path):
     path = book(
         f'[[steps]]\ndo = "command"\nrun = "touch {tmp_path}/there"\nundo = "rm {tmp_path}/there"\n'
@@ -204,6 +205,7 @@ def test_a_command_that_failed_with_nothing_to_undo_can_be_gone_on_with_or_given
     assert "done" == run.outcome
 
 
+@pytest.mark.slow
 def test_a_restart_of_all_takes_the_leader_last(cluster, raftctl, book):
     path = book('[[steps]]\ndo = "restart"\nnodes = "all"\n[[steps]]\ndo = "wait"\nuntil = "healthy"')
     raftctl(f"runbook run {path} --yes")
@@ -222,7 +224,7 @@ def test_a_node_that_is_no_member_is_found_before_any_change(cluster, raftctl, b
     assert [] == cluster.mutations
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.slow
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_that_died_is_finished_although_its_file_is_gone(cluster, killer, book, point: int):
     path = book(

@@ -75,6 +75,7 @@ def test_events_between_two_polls_are_reported(cluster, observe, change, expecte
     assert expected == list(sampler.take(2.0, observe()).changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("width", "height"), [(120, 40), (60, 12), (30, 6), (200, 5)])
 def test_the_screen_fits_its_terminal(cluster, observe, width, height):
     cluster.down[3] = REFUSED

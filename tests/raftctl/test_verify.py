@@ -51,6 +51,23 @@ def test_another_program_is_not_other_data(cluster, raftctl, replies, code, diff
     assert bool(differing) == ("rejoin-node" in raftctl("verify digest", code=code).out)
 
 
+def test_without_a_majority_no_node_is_named_for_a_rebuild(cluster, raftctl):
+    for node in (1, 2):
+        cluster.answers("/v1/digest", *[at(101, str(node) * 64)] * 2, method="GET", node=node)
+    data = raftctl("verify digest -o json", code=14).data
+    assert (data["differing"], data["digest"]) == ([1, 2, 3], None)
+    assert "rejoin-node" not in raftctl("verify digest", code=14).out
+
+
+@pytest.mark.parametrize("halted", [[3], [1, 2, 3]])
+def test_a_halted_node_is_not_waited_for(cluster, raftctl, halted):
+    for node in halted:
+        alarm = {"code": "state_damaged", "detail": "it applies no more entries", "node": node}
+        cluster.nodes[node] |= {"alarms": [alarm], "out_of_service": "damaged", "applied": None}
+    assert raftctl("verify digest -o json", code=14).data["damaged"] == halted
+    assert not [node for _, node, path, _ in cluster.requests if path == "/v1/digest" and node in halted]
+
+
 def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
     cluster.answers("/v1/digest", at(100), method="GET", node=3)
     data = raftctl("verify digest -o json").data
@@ -136,6 +153,12 @@ def test_damage_that_the_digest_meets_is_14(cluster, raftctl, code, alarms):
     assert "raftctl rejoin-node 3" in out
 
 
+def test_a_node_that_cannot_read_its_data_is_unchecked_and_not_damaged(cluster, raftctl):
+    cluster.nodes[3]["alarms"] = [{"code": "state_unreadable"}]
+    cluster.answers("/v1/digest", problem(500, "fatal"), method="GET", node=3)
+    assert raftctl("verify digest -o json", code=10).data["damaged"] == []
+
+
 def test_a_damaged_single_voter_is_not_to_be_rejoined(cluster, raftctl):
     cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"alarms": [DAMAGED]}}, [1]
     cluster.lead(1)
@@ -188,3 +211,10 @@ def test_an_option_of_the_trigger_does_not_go_with_the_list(cluster, raftctl, li
 def test_snapshot_without_list_is_the_trigger(cluster, raftctl):
     raftctl("snapshot --node 2")
     assert ["/v1/trigger/snapshot"] == cluster.paths
+
+
+def test_other_bytes_in_a_snapshot_advise_no_rebuild(cluster, raftctl):
+    reply = {"index": 101, "digest": "cd" * 32, "program": "Orders/0123456789ab/snapshot"}
+    cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=3)
+    out = raftctl("verify digest", code=14).out
+    assert ("SuppliesDigest" in out, "rejoin-node" in out) == (True, False)

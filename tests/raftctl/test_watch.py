@@ -17,9 +17,10 @@ from raftctl.errors import CtlError
 
 def test_a_stream_without_its_first_status_is_reported(monkeypatch):
     monkeypatch.setattr(watch, "FIRST_EVENT_S", 0.01)
-    flushed = threading.Event()
+    connected, flushed = threading.Event(), threading.Event()
 
     def listen(_node, _last_id):
+        connected.set()
         flushed.wait(120)
         yield RawEvent("1", "status", b"{}")
 
@@ -27,6 +28,7 @@ def test_a_stream_without_its_first_status_is_reported(monkeypatch):
     following.listen_to(1)
     events = following.events(None)
     assert "proxy" in next(events).data["detail"]
+    assert connected.wait(120)  # a watch that is closed no longer connects
     following.close()
     flushed.set()
     assert [next(events).kind, next(events).kind] == ["connection", "status"]

@@ -20,6 +20,8 @@ from tests.raftctl.declared import COMMON, LEAVES, is_flag, is_number, option_na
 from tests.raftctl.reports import entry, report
 from tests.raftctl.wrong_values import SECRET, WRONG, line_of
 
+pytestmark = pytest.mark.slow
+
 TOML = [
     *("3", "-1", "0.5", "nan", "1e400", "true", "[]", "{}", "[[]]", "[3]", '["", ""]', "{a = 1}", "1979-05-27", "07:32:00"),
     *(json.dumps(value) for value in WRONG if value.isprintable()),
@@ -49,7 +51,6 @@ def tried(cluster, raftctl, clock, monkeypatch):
     return run
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", [parameter.opts[0] for parameter in COMMON if not is_flag(parameter)])
 def test_every_common_option(tried, name):
     for value in WRONG:
@@ -68,7 +69,6 @@ def file_of(path: str) -> bytes:
     return backup_of(KEYS)
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize("path", [path for path in LEAVES if not path.startswith("explain")])
 def test_every_option_and_argument_of_a_command(tried, monkeypatch, tmp_path, path):
     monkeypatch.chdir(tmp_path)

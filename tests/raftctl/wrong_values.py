@@ -47,6 +47,7 @@ WRONG = [
 ]
 """Values that are wrong for most settings. A setting for which one is right takes it."""
 NEEDED = {
+    "upto": "1",
     "member": "4=127.0.0.1:9204,http://127.0.0.1:9104",
     "new": "4=127.0.0.1:9204,http://127.0.0.1:9104",
     "setting": "enable_elect=on",
