@@ -5,6 +5,12 @@ A round is one fault, the end of it, and the repair that an operator would do: l
 directory with `raft-engine inspect`, start the process again. After some rounds the writers pause,
 and every reply they ever got is checked against every node. Nothing here damages a file, so
 whatever inspect calls damage, and every start that is refused, is a failure of the engine.
+
+Four writers keep overwriting 100 keys each, with numbered values. They retry a write whose outcome
+is unknown until it is acknowledged. Snapshots and purges run all the time. The pause comes after
+every fourth round. A linearizable read of each key must then find the last
+acknowledged write, or a write whose outcome is unknown. At the end every node must hold the same
+data, exit with 0, and pass `inspect`.
 """
 
 from __future__ import annotations
@@ -24,9 +30,11 @@ from typing import Any, Final
 
 import httpx
 
+from raft_engine.kv.disk_store import newest_file
 from tests.acceptance.cluster import QUICK, Cluster, Node
 from tests.acceptance.ledger import Ledger
-from tests.acceptance.mounts import failing_calls, injected, may_inject, mounted
+from tests.acceptance.mounts import failing_calls, injected, leaving_free, may_inject, mounted
+from tests.polling import wait_until
 
 SETTINGS: Final[dict[str, int | bool]] = {
     **QUICK,
@@ -41,6 +49,7 @@ SMALL_DISK: Final = "160m"
 EFFECT_S: Final = 12.0
 """How long a fault may take to show: a segment has to fill up, a snapshot to be due."""
 CHECK_EVERY: Final = 4
+DELETED_BYTES: Final = 6_000_000
 
 
 @dataclass
@@ -134,7 +143,7 @@ class Campaign:
     # -- one round ---------------------------------------------------------------------------------
 
     def _round(self, name: str, fault: Fault) -> None:
-        victim = self._small if name.startswith("full") else self._dice.choice(list(self._cluster))
+        victim = self._small if "full" in name else self._dice.choice(list(self._cluster))
         self.figures.faults[name] += 1
         self._ledger.more(self._dice.randint(20, 300), EFFECT_S)
         begun = time.monotonic()
@@ -193,12 +202,15 @@ class Campaign:
                     faults[f"{call} {error}"] = self._failing(f"{call}:error={error}")
             for call in ("fdatasync", "pwrite64", "rename", "unlink"):
                 faults[f"killed at {call}"] = self._failing(f"{call}:signal=SIGKILL")
+            for call in ("pread64", "pwrite64"):
+                faults[f"{call} fails briefly"] = self._failing_briefly(call)
             faults["slow fdatasync"] = self._slow
             faults["failing start"] = self._failing_start
         else:
             self.figures.skipped.append("failing system calls: this process may not trace others, or there is no strace")
         if self._has_small_disk:
             faults["full file system"] = self._fill
+            faults["nearly full file system"] = self._delete_when_nearly_full
         else:
             self.figures.skipped.append("full file system: this process may not mount one")
         return faults
@@ -233,6 +245,29 @@ class Campaign:
 
         return fault
 
+    def _failing_briefly(self, call: str) -> Fault:
+        """Every such call fails for some seconds, on one node or on all, as with shared storage."""
+
+        def fault(victim: Node) -> None:
+            nodes = self._dice.choice([[victim], list(self._cluster)])
+            with ExitStack() as tracers:
+                for node in nodes:
+                    assert node.process is not None
+                    tracers.enter_context(injected(node.process.pid, f"{call}:error=EIO"))
+                time.sleep(self._dice.uniform(2, 5))  # the duration is what is being varied
+                codes = {alarm["code"] for node in nodes for alarm in node.status()["alarms"]}
+            assert not codes & {"state_damaged", "cannot_start"}, f"a failed {call} is called damage"
+            self.figures.struck[f"{call} fails briefly"] += bool(codes)
+            self._wait_for_return()
+
+        return fault
+
+    def _wait_for_return(self) -> None:
+        """The cause has passed, so every node must serve again without help."""
+        wait_until(
+            lambda: all(node.client.get("/readyz").is_success for node in self._cluster), "the nodes return by themselves"
+        )
+
     def _slow(self, node: Node) -> None:
         assert node.process is not None
         delay_us = self._dice.choice([2_000, 20_000, 200_000])
@@ -257,17 +292,34 @@ class Campaign:
 
     def _fill(self, node: Node) -> None:
         """Take all the room there is, until the node notices; then give it back."""
-        filler = node.data / "filler"
-        try:
-            with filler.open("wb") as file:
-                free = os.statvfs(node.data)
-                with suppress(OSError):
-                    os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize)
+        with leaving_free(node.data, 0):
             end = time.monotonic() + 2 * EFFECT_S
             while _works(node) and time.monotonic() < end:
                 self._ledger.more(50, 1.0)
+            self.figures.struck["full file system"] += not _works(node)
+        self._wait_for_return()
+
+    def _delete_when_nearly_full(self, node: Node) -> None:
+        """Delete more data than the disk has free space. The node must go on, and return the space."""
+        cluster, value_bytes = self._cluster, self._dice.choice([50_000, 100_000, 500_000])
+        self._ledger.pause()  # its writes would use up the remaining space
+        try:
+            for prefix in ("old", "new"):
+                for number in range(DELETED_BYTES // value_bytes):
+                    cluster.put(f"{prefix}/{number}", bytes(value_bytes))
+                cluster.settled()
+                node.post("/v1/trigger/snapshot", wait="60s")  # the values reach the database
+            database, log_from = newest_file(node.data / "sm"), node.log.stat().st_size
+            node.post("/v1/trigger/purge-log", {"upto": 10**12}, wait="60s")  # ends the preparation of a segment
+            wait_until(lambda: not Path(f"{database}-wal").stat().st_size, "the write-ahead log is empty")
+            with leaving_free(node.data, DELETED_BYTES // 3):
+                for prefix in ("old/", "new/"):
+                    size = database.stat().st_size - 0.9 * DELETED_BYTES
+                    cluster.raftctl("kv", "delete", "--prefix", prefix, "--yes", "--confirm", cluster.name)
+                    wait_until(lambda size=size: database.stat().st_size < size, "the database shrinks")
+            assert b"SQLITE_FULL" not in node.log.read_bytes()[log_from:], "a deletion has filled the disk"
         finally:
-            filler.unlink()
+            self._ledger.resume()
 
     # -- the checks --------------------------------------------------------------------------------
 

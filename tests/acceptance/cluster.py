@@ -39,6 +39,8 @@ RAFT = {"election_timeout_min_ms": 3000, "election_timeout_max_ms": 6000, "heart
 """Far calmer than the defaults: most tests rely on the same node leading from one line to the next,
 on a busy machine too.
 """
+STEADY = RAFT | {"stall_timeout_ms": 60_000}
+"""A slow disk causes no alarm and no handover either. Releases before 0.5 refuse the setting."""
 QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartbeat_interval_ms": 60}
 """For tests in which leaders die: they have to be ready for one more election at any time."""
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import Cluster
+from tests.acceptance.cluster import STEADY, Cluster
 from tests.acceptance.lived_in import LivedIn
+from tests.acceptance.pages import prepare_calm_sandbox
+from tests.links import through_link
 from tests.ports import free_sandbox_port
 
 ClusterMaker = Callable[..., Cluster]
@@ -19,16 +21,10 @@ LONG = ("documented_operations", "rejoin_interrupted", "rejoin_cut_off", "lost_r
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Leave tests that start a cluster of their own to `make test-all`, unless they are marked
-    `essential`, and put the long files first.
-    """
+    """Mark the tests of this directory, and put the long files first."""
     for item in items:
         if Path(__file__).parent in item.path.parents:
             item.add_marker(pytest.mark.acceptance)
-            if {"make_cluster", "lived_in"} & set(getattr(item, "fixturenames", ())) and not item.get_closest_marker(
-                "essential"
-            ):
-                item.add_marker(pytest.mark.exhaustive)
     items.sort(key=lambda item: not item.nodeid.removeprefix("tests/acceptance/test_").startswith(LONG))
 
 
@@ -86,8 +82,9 @@ def sandbox(make_cluster: ClusterMaker) -> Iterator[Cluster]:
     """
     tool = make_cluster(1)
     tool.config.unlink()
+    prepare_calm_sandbox(tool, free_sandbox_port())
     try:
-        tool.raftctl("dev", "up", "--base-port", str(free_sandbox_port()))
+        tool.raftctl("dev", "up")
         yield tool
     finally:
         tool.raftctl("dev", "down", "--purge", code=None)
@@ -112,7 +109,7 @@ def shared(
     The scrub is off, because it may append an entry in the middle of any test.
     """
     if not standing:
-        standing.append(Cluster(tmp_path_factory.mktemp("shared")))
+        standing.append(Cluster(through_link(tmp_path_factory.mktemp("shared")), **STEADY))
         for node in standing[0]:
             node.extra = "[storage]\nscrub_interval_s = 0\n"
             standing[0].write_config(node)
@@ -141,7 +138,7 @@ def lived_in(
     it, if nodes 1 to 3 are then its running voters, and otherwise a new one.
     """
     if not standing_lived_in:
-        standing_lived_in.append(LivedIn(tmp_path_factory.mktemp("lived-in")))
+        standing_lived_in.append(LivedIn(through_link(tmp_path_factory.mktemp("lived-in")), **STEADY))
         try:
             standing_lived_in[0].begin()
         except BaseException:

@@ -6,6 +6,11 @@ themselves. The places are the driver calls, steps and requests of a run without
 is covered without a change here.
 
     python -m tests.acceptance.etcd_failure_points [--cases N] [--seed N] [--jobs N] [--after LOG] [TEXT …]
+
+A call of `kubeadm.sh` fails before or after it acts, or does nothing and reports success, or its machine goes
+off, or raftctl is killed. A step begins with a kill or Ctrl-C. The first read of a step fails, and the first
+change of each kind fails, loses its reply, or is followed by a kill. The tests run only the cases that have
+revealed a bug.
 """
 
 from __future__ import annotations

@@ -36,6 +36,7 @@ import httpx
 
 from tests.acceptance import forked
 from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Ran, missing, wait_until
+from tests.acceptance.deployed import Deployed
 from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call, plant
 from tests.acceptance.service import with_commands
 
@@ -72,11 +73,12 @@ class Subject(abc.ABC):
     """
 
     count = 3
+    cluster_type = Cluster
     is_automatic = True
     """Whether `doctor --fix` finishes its runs."""
 
     def __init__(self, directory, driver):
-        self.cluster, self.driver = Cluster(directory, self.count, **_RAFT), driver
+        self.cluster, self.driver = self.cluster_type(directory, self.count, **_RAFT), driver
         self.cluster.fork_nodes()
         self.target = self.other = self.load = None
 
@@ -177,7 +179,9 @@ class Subject(abc.ABC):
         cluster.ran.append(ran)
         assert ran.code != 1, ran.transcript()
         if ran.code != _KILLED and words[0] not in {"doctor", "verify"} and words[1] not in {"list", "plan"}:
-            assert {"run", "step", "retry", "next"} <= (ran.error if ran.code else ran.data).keys(), ran.transcript()
+            assert {"run", "step", "retry", "next"} <= (ran.data if ran.code in {0, 10} else ran.error).keys(), (
+                ran.transcript()
+            )
         return ran
 
     def succeeds(self, *words):
@@ -323,7 +327,7 @@ class RejoinBlank(Subject):
         if self.driver == "http":
             self.start(target)
             target.wait(lambda status: "older_copy" in [alarm["code"] for alarm in status["alarms"]], "it is fenced")
-        return "rejoin-node", target.node_id, "--blank"
+        return "rejoin-node", target.node_id, *["--blank"] * (self.driver != "http")
 
     def has_effect(self):
         status = self.target.status()
@@ -338,6 +342,32 @@ class Restart(Subject):
 
     def has_effect(self):
         return self.engine_run(self.target) not in {None, self._before}
+
+
+class Apply(Restart):
+    """`cluster apply` with a new token for all machines, and a new setting for the leader."""
+
+    cluster_type = Deployed
+    is_automatic = False
+    _round = 0
+
+    def prepare(self):
+        super().prepare()
+        self._round += 1
+        self.cluster.raftctl("token", "create", "read", f"reader-{self._round}")
+        file = self.cluster.directory / f"demo-{self.target.node_id}/node.toml"
+        file.write_text(f"{file.read_text().partition('[storage]')[0]}[storage]\nscrub_interval_s = {9000 + self._round}\n")
+        return "cluster", "apply"
+
+    def has_effect(self):
+        used = {node.node_id: node.client.get("/v1/settings").json() for node in self.cluster}
+        has_setting = used[self.target.node_id]["settings"]["storage.scrub_interval_s"] == 9000 + self._round
+        return has_setting and all(f"reader-{self._round}" in str(one["clients"]) for one in used.values())
+
+    def finish_by_hand(self, words):
+        self.cluster.healthy()
+        self.succeeds(*words)
+        assert self.has_effect()
 
 
 class Drain(Subject):
@@ -453,6 +483,7 @@ SUBJECTS = {
     "blank-command": (RejoinBlank, "command"),
     "restart-http": (Restart, "http"),
     "restart-command": (Restart, "command"),
+    "apply": (Apply, "ssh"),
     "drain": (Drain, "http"),
     "replace": (Replace, "http"),
     "recover": (Recover, "http"),
@@ -468,7 +499,9 @@ def _try_all(name, options):
         with tempfile.TemporaryDirectory() as directory, kind(Path(directory), driver).serving() as subject:
             if left is None:
                 found = cases(subject.places(), random.Random(f"{options.seed}/{name}"), is_all=options.all)
-                left = [case for case in found if options.only in " ".join(case)][:: options.every]
+                left = [case for case in found if options.only in " ".join(case)][
+                    options.seed % options.every :: options.every
+                ]
             while left:
                 case, begun = left.pop(0), time.monotonic()
                 try:

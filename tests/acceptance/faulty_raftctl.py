@@ -16,8 +16,10 @@ from pathlib import Path
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import ActionReply, WipeReply
 from raftctl.errors import CtlError
+from raftctl.runbook.apply import delivery
 from raftctl.runbook.builtin import rejoin, rejoin_blank
-from raftctl.runbook.drivers import command
+from raftctl.runbook.drivers import command, ssh
+from raftctl.runbook.drivers.remote import Result, run_on
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps import catch_up
 from raftctl.runbook.toml import runbook
@@ -33,7 +35,7 @@ CALLS = {
     HttpClusterClient: (
         *PRETENDED,
         *("retire", "barrier", "allow_next_revert", "transfer_leader", "set_runtime_config", "digests"),
-        *("add_learner", "set_voters", "remove_member"),
+        *("init", "add_learner", "set_voters", "remove_member"),
     ),
 }
 """The requests of steps, by client."""
@@ -42,7 +44,7 @@ WAIT_S = 8.0
 
 
 def is_driver_call(place):
-    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start"}
+    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$install"}
 
 
 class Fault:
@@ -104,6 +106,11 @@ def _install(fault):
         act = functools.partial(original_run_words, words, where, *arguments, **options)
         return fault.call(f"${where.split()[0]}", act, "", "command_failed")
 
+    def over_ssh(host, words, what, **options):
+        act = functools.partial(run_on, host, words, what, **options)
+        return fault.call(f"${what.split()[0]}", act, Result(0, "", ""), "connection_lost")
+
+    delivery.run_on = ssh.run_on = over_ssh
     for client, names in CALLS.items():
         for name in names:
             setattr(client, name, functools.partialmethod(functools.partial(request, name, getattr(client, name))))

@@ -18,6 +18,8 @@ class Gate:
     def __init__(self, listen_port: int, target_port: int, reached: threading.Event) -> None:
         self.port = listen_port
         self.hold_at = b""
+        self.is_due = lambda: True
+        """Whether a matching request is held now."""
         self.reached = reached
         self._dropped = threading.Event()
         self._target_port = target_port
@@ -43,7 +45,7 @@ class Gate:
         with client, suppress(OSError), socket.create_connection(("127.0.0.1", self._target_port)) as node:
             threading.Thread(target=self._back, args=(node, client), daemon=True).start()
             while data := client.recv(65536):
-                if self.hold_at and self.hold_at in data.partition(b"\r\n")[0]:
+                if self.hold_at and self.hold_at in data.partition(b"\r\n")[0] and self.is_due():
                     self.reached.set()
                     self._dropped.wait()
                     return

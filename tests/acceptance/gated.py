@@ -35,6 +35,8 @@ class Gated:
         """Begin a rejoin and return when that request is on its way, to whichever node; it is held,
         and never arrives.
         """
+        for gate in self.gates.values():  # a barrier before the stop only marks the entry for a comparison
+            gate.is_due = lambda: request != "barrier" or node.client.get("/v1/status").json()["state"] == "shutdown"
         return self.held_at(request, "rejoin-node", str(node.node_id), *SURE, *LONG_TIMEOUT, "-o", "json", *options)
 
     def held_at(self, request: str, *arguments: str) -> Running:

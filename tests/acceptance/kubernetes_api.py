@@ -16,13 +16,12 @@ from tests.certificates import Authority
 from tests.ports import free_ports
 
 CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,pvc-protection"
-NEED_A_KUBELET = ("ctl", "kubectl exec", "kubectl rollout status", "raftctl backup")
+NEED_A_KUBELET = ("kubectl exec", "kubectl rollout status", "raftctl backup")
 
 
 class Kubernetes:
     def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
         self.directory, self._stack = directory, stack
-        self._files = ":"
         self._servers: list[subprocess.Popen[bytes]] = []
         self._watches: dict[Path, subprocess.Popen[bytes]] = {}
         self._environment = {
@@ -79,7 +78,7 @@ class Kubernetes:
     def run(self, line: str) -> subprocess.CompletedProcess[str]:
         for server in self._servers:
             assert server.poll() is None, (self.directory / f"{server.args[0]}.log").read_text()[-2000:]
-        command = ["bash", "-o", "pipefail", "-c", f"{self._files}; {line}"]
+        command = ["bash", "-o", "pipefail", "-c", line]
         return subprocess.run(
             command, cwd=self.directory, env=self._environment, capture_output=True, text=True, timeout=120, check=False
         )
@@ -104,9 +103,7 @@ class Kubernetes:
 
     def follow(self, heading: str) -> None:
         for line in commands_of(heading):
-            if line.startswith("files="):
-                self._files = line
-            elif not line.startswith(NEED_A_KUBELET):
+            if not line.startswith(NEED_A_KUBELET):
                 self.must(line)
 
     def data_of(self, what: str) -> dict[str, str]:

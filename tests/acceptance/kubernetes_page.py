@@ -12,15 +12,15 @@ MANIFESTS = ROOT / "deploy/kubernetes"
 
 
 def commands_of(heading: str) -> list[str]:
-    """Return the command lines of a section."""
+    """Return the commands of a section. A check and the rollout that it guards count as two."""
     page = (ROOT / "docs/kubernetes.md").read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     found = re.findall(r"^\$ (.*)", section, re.MULTILINE)
     assert found, heading
-    return found
+    return [command for line in found for command in re.split(r" && (?=kubectl)", line)]
 
 
 def manifest(kind: str) -> dict:
-    documents = [each for file in MANIFESTS.glob("*.yaml") for each in yaml.safe_load_all(file.read_text())]
+    documents = [each for file in MANIFESTS.rglob("*.yaml") for each in yaml.safe_load_all(file.read_text())]
     (found,) = [each for each in documents if each["kind"] == kind]
     return found

@@ -55,7 +55,7 @@ class LivedIn(Cluster):
         nodes = [self.machines[node_id] for node_id in node_ids]
         for node in nodes:
             node.kill()
-        return [node.data.rename(node.directory / f"lost-{next(self._lost)}") for node in nodes]
+        return [node.data.rename(node.directory / f"{next(self._lost)}.lost") for node in nodes]
 
     def start_empty(self, *node_ids: int) -> list[Node]:
         nodes = [self.nodes.setdefault(node_id, self.machines[node_id]) for node_id in node_ids]

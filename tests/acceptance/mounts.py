@@ -4,11 +4,12 @@ skipped with the reason.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,19 @@ def small_disk(path: Path, size: str) -> Iterator[Path]:
         if not is_mounted:
             pytest.skip("this process may not mount file systems")
         yield path
+
+
+@contextmanager
+def leaving_free(disk: Path, free_bytes: int) -> Iterator[None]:
+    """Fill a file system of `mounted` until the block ends, except for `free_bytes`."""
+    assert disk.is_mount()
+    filler = disk / "filler"
+    try:
+        with filler.open("wb") as file, suppress(OSError):  # a node may have taken the space meanwhile
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk).free - free_bytes)
+        yield
+    finally:
+        filler.unlink()
 
 
 def make_read_only(path: Path) -> None:

@@ -18,11 +18,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from tests.acceptance.cluster import CALM, DEADLINE_S, Ran
+from raftctl.local_cluster import Sandbox
+from tests.acceptance.cluster import CALM, DEADLINE_S, STEADY, Cluster, Ran
 from tests.acceptance.lived_in import LivedIn
 from tests.samples import Comparison, commands, comparing, sections
 
-__all__ = ["Reader", "calm", "commands", "reading", "sections"]
+__all__ = ["Reader", "calm", "commands", "prepare_calm_sandbox", "reading", "sections"]
 
 ADDRESS = re.compile(r"\b(?:10\.0\.0\.|n)(\d):(7101|9101)\b")
 
@@ -35,6 +36,13 @@ def calm(settings: Path, timeouts: dict[str, int] = CALM) -> None:
     text = settings.read_text()
     if "[raft]" not in text:
         settings.write_text(f"{text}\n[raft]\n" + "".join(f"{name} = {value}\n" for name, value in timeouts.items()))
+
+
+def prepare_calm_sandbox(tool: Cluster, base_port: int) -> None:
+    """Write the files that `dev up` will find, so that leadership changes only when a command asks for it."""
+    sandbox = Sandbox.create(Path(tool.environment()["RAFTCTL_DEV_DIR"]), 3, base_port)
+    for settings in sandbox.directory.glob("*/node.toml"):
+        calm(settings, STEADY)
 
 
 class Reader:

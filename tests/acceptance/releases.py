@@ -15,7 +15,7 @@ from tests.acceptance.cluster import ROOT, Cluster
 
 def source_of(commit: str, tmp_path: Path) -> Path:
     """Unpack a commit once for all tests of this process, which then share its bytecode."""
-    source = tmp_path.parent / f"released-{commit}"
+    source = tmp_path.parents[1] / f"released-{commit}"
     if source.exists():
         return source
     # the compiled build lies in a subdirectory of the clone, for which git would look into the
@@ -31,7 +31,7 @@ def source_of(commit: str, tmp_path: Path) -> Path:
     return source
 
 
-RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d"}
+RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d", "0.4.0": "493996a"}
 
 
 def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:

@@ -20,7 +20,6 @@ PROGRAMS = {
     "sudo": '[ "$1" = -u ] && shift 2; exec "$@"',
     "systemctl": 'exec 3<>/dev/tcp/127.0.0.1/{port}; echo "$1 $NODE" >&3; read -r _ <&3',
     "raft-engine": 'exec "{python}" -m raft_engine "$@"',
-    "scp": 'cp "${{@:1:$#-1}}" "{directory}"',
     "apt-get": 'echo "$NODE $*" >> "{directory}/installed"; [ ! -e "{directory}/apt-fails" ]',
 }
 BALANCER = """

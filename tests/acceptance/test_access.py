@@ -11,6 +11,8 @@ from raft_engine.management.access import hash_token
 from tests.acceptance.cluster import Cluster
 from tests.acceptance.conftest import ClusterMaker
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def guarded(make_cluster: ClusterMaker) -> Cluster:

@@ -17,6 +17,8 @@ from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.lived_in import LivedIn
 from tests.acceptance.releases import old_raftctl, source_of
 
+pytestmark = pytest.mark.full
+
 FILLER_BYTES = 1_000_000
 FILLERS = 24
 """Enough that a download can be cut off in the middle."""
@@ -80,6 +82,7 @@ def test_every_finished_file_holds_what_was_acknowledged_before_it_began(
     assert cluster.raftctl("backup", "status", "--max-age", "1h").code == 0
 
 
+@pytest.mark.slow
 def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, tmp_path: Path):
     shared.put("piped", b"value")
     node = shared.followers()[0]
@@ -93,12 +96,14 @@ def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, t
     assert shared.raftctl("backup", "get", str(file), "piped").stdout == "value"
 
 
+@pytest.mark.slow
 def test_the_one_try_of_timeout_0_waits_until_the_backup_is_made(shared: Cluster, tmp_path: Path):
     shared.put("once", b"value" * 100_000)
     shared.raftctl("backup", "save", str(tmp_path / "once.raftbackup"), "--timeout", "0")
     shared.raftctl("kv", "delete", "once")
 
 
+@pytest.mark.slow
 def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_path: Path):
     shared.put("early", b"v")
     node = shared.leader()  # a follower may still hold the backup of another test

@@ -11,6 +11,8 @@ import pytest
 from tests.acceptance.cluster import QUICK, Cluster
 from tests.acceptance.conftest import ClusterMaker
 
+pytestmark = pytest.mark.full
+
 
 def bootstrap_section(cluster: Cluster) -> str:
     members = "\n".join(
@@ -29,6 +31,7 @@ def test_a_node_without_init_is_up_but_not_ready_and_says_why(make_cluster: Clus
     assert cluster[1].put("a", b"1").status_code in {409, 503}
 
 
+@pytest.mark.slow
 def test_a_second_init_is_refused_and_changes_nothing(shared: Cluster):
     leader = shared.leader()
     before = [node.status()["membership"] for node in shared]
@@ -37,7 +40,7 @@ def test_a_second_init_is_refused_and_changes_nothing(shared: Cluster):
     assert [node.status()["membership"] for node in shared] == before
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_init_without_all_members_is_refused_and_can_be_repeated(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK)
     cluster[1].start()
@@ -68,7 +71,7 @@ def test_init_with_members_under_each_others_ids_is_refused(make_cluster: Cluste
     assert [node.status()["bootstrap_state"] for node in cluster] == ["blank", "blank"]
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_bootstrap_section_forms_one_cluster_and_no_second_after_a_wipe(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK)
     for node in cluster:

@@ -14,6 +14,8 @@ from tests.acceptance.cluster import QUICK, Cluster, Load, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.contents import assert_equal_contents
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def cluster(make_cluster: ClusterMaker) -> Cluster:
@@ -46,7 +48,7 @@ def test_killing_the_leader_again_and_again_loses_no_acknowledged_write(cluster:
     assert [missing(load, node) for node in cluster] == [[], [], []]
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_killing_all_nodes_at_once_under_load_loses_no_acknowledged_write(cluster: Cluster):
     with Load(cluster, "load/", pause_s=0) as load:
         load.more(100)
@@ -113,7 +115,7 @@ def test_two_of_three_gone_means_no_write_is_acknowledged_and_stale_reads_go_on(
     assert survivor.read("together") == b"3"
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation_once_allowed(make_cluster: ClusterMaker):
     cluster = make_cluster()  # a permission is gone with the leader that gave it: this one stays
     cluster.begin()

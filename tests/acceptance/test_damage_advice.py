@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raft_engine.sync import connect
 from tests.acceptance.cluster import Cluster, Node
 from tests.acceptance.releases import source_of
 from tests.kv.database_files import execute
 from tests.service.lottery import Lottery
+
+pytestmark = pytest.mark.full
 
 EVERY_SECOND = "[storage]\nscrub_interval_s = 1\n"
 

@@ -21,6 +21,8 @@ from tests.acceptance import theatre
 from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, wait_until
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.full
+
 APP = theatre.__name__
 
 

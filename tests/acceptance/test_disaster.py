@@ -12,6 +12,8 @@ import pytest
 from tests.acceptance.cluster import QUICK, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
+pytestmark = pytest.mark.full
+
 SHORT_TIMEOUTS = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
 """A paused node does not answer, however long one waits."""
 
@@ -32,7 +34,7 @@ def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
     for node in cluster:
         node.kill()
     for node in lost:
-        node.data.rename(node.directory / "lost")
+        node.data.rename(node.directory / "data.lost")
     return survivor, lost
 
 
@@ -55,7 +57,7 @@ def follow_plan(cluster: Cluster, survivor: Node) -> None:
 
 def start_again(node: Node) -> None:
     """An operator starts a lost node with its old data after all."""
-    (node.directory / "lost").rename(node.data)
+    (node.directory / "data.lost").rename(node.data)
     node.start()
 
 
@@ -163,10 +165,10 @@ def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(make_clu
     cluster.raftctl("backup", "save", "last.raftbackup")
     node = cluster.followers()[0]
     node.kill()
-    node.data.rename(node.directory / "lost")
+    node.data.rename(node.directory / "data.lost")
     cluster.raft_engine("new-cluster", "--config", node.config, "--from", cluster.directory / "last.raftbackup", code=5)
     node.start()
     refused = cluster.raftctl(
         "-e", node.url, "backup", "restore", "last.raftbackup", "--member", node.member, "--yes", code=5
     )
-    assert f"raftctl rejoin-node {node.node_id} --blank" in refused.stderr
+    assert f"raftctl rejoin-node {node.node_id}" in refused.stderr

@@ -8,6 +8,8 @@ import pytest
 
 from tests.acceptance.cluster import Cluster, Load, Node, missing
 
+pytestmark = pytest.mark.full
+
 MIB = 1024 * 1024
 
 
@@ -37,7 +39,7 @@ def test_a_follower_whose_disk_is_full_stops_with_a_reason_and_returns_when_ther
     assert missing(load, follower) == []
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_leader_whose_disk_is_full_acknowledges_nothing_more_and_another_takes_over(cluster: Cluster):
     old = cluster.leader()
     others = [node.node_id for node in cluster if node is not old]

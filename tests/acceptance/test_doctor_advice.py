@@ -7,9 +7,13 @@ from __future__ import annotations
 import shlex
 import shutil
 
+import pytest
+
 from tests.acceptance.cluster import Cluster, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.ports import free_ports
+
+pytestmark = pytest.mark.full
 
 
 def first_finding(cluster: Cluster, *options: str) -> dict[str, str]:
@@ -50,7 +54,7 @@ def test_following_the_advice_repairs_real_nodes(make_cluster: ClusterMaker):
         corrected(node, new, old)
         node.start()
     fix = first_finding(cluster)["fix"]
-    assert "raftctl rejoin-node 3 --blank" == fix
+    assert "raftctl rejoin-node 3" == fix
     cluster.raftctl(*shlex.split(fix)[1:], "--yes", "--confirm", "demo")
 
     # It moves to other ports.

@@ -24,23 +24,31 @@ from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
 from tests.acceptance.surroundings import Balancer, closed_addresses, machines
 
+pytestmark = pytest.mark.full
+
 OWN, RESUMING = "A runbook of your own", "Resuming and undoing a run"
 STATUS, DOCTOR, EXPLAIN = "status and health", "doctor: when something is wrong", "explain: before you change something"
 WATCH, HISTORY = "watch and top: while it happens", "history: what happened, by whom, and why"
 DIGEST = "verify digest: compare the data"
 FOLLOWED = {
-    "triggers.md": ["transfer-leader", "elect", "Forcing an election", "heartbeat", "snapshot", "purge-log"],
-    "members.md": ["Add nodes", "Remove nodes", "Move a machine", "replace-node", "drain", "rolling-restart"],
-    "rejoin.md": ["rejoin-node", "Retired data"],
+    "triggers.md": ["elect", "Forcing an election", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
+    "maintenance.md": [
+        *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
+        *("replace-node", "Move a machine", "Upgrade node by node"),
+    ],
+    "rejoin.md": ["rejoin-node", "Retired data", "Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],
-    "observing.md": [STATUS, DOCTOR, EXPLAIN, WATCH, HISTORY, DIGEST],
+    "observing.md": [STATUS, DOCTOR, EXPLAIN, WATCH, HISTORY, DIGEST, "Prometheus", "Dashboard"],
     "troubleshooting.md": ["inspect"],
     "security.md": [
         *("Give a colleague access", "Revoke a client's certificate"),
         *("Tokens and roles", "Rotate a credential", "Renew a certificate"),
     ],
 }
-"""The sections on colleagues, rotation and moving are followed in test_documented_setup.py."""
+"""The sections on colleagues, rotation, moving, upgrades and timers are followed in test_documented_setup.py.
+
+Those on reboots, repairs, Prometheus and the dashboard are not typed here.
+"""
 _numbers = itertools.count()
 
 
@@ -60,7 +68,7 @@ class Site:
             self.serving.enter_context(self.balancer.running())
 
     def name(self, node_id: int) -> str:
-        """Return a new node as members.md says to name it."""
+        """Return a new node as maintenance.md says to name it."""
         return self.cluster.address(node_id) if self.balancer else self.cluster.machines[node_id].url
 
     def lead(self, node_id: int) -> None:
@@ -129,6 +137,7 @@ def retired(cluster: LivedIn) -> list[int]:
     return [len(list(node.data.glob("retired-*"))) for node in cluster]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", FOLLOWED)
 def test_every_section_with_commands_is_followed(page):
     assert [heading for heading, text in sections(page).items() if commands(text)] == FOLLOWED[page]
@@ -144,9 +153,8 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
         page.next(code=5)
         assert cluster.leader().node_id == 1
     with reading(cluster, "triggers.md", "Forcing an election") as page:
-        term = cluster[1].status()["term"]
-        assert page.next(code=None).code in {0, 7}  # under writes, a node with a longer log may win
-        assert cluster.leader().status()["term"] > term
+        page.next()
+        assert cluster.leader().node_id == 2
     site.lead(3)
     with reading(cluster, "triggers.md", "heartbeat", samples=site.is_direct) as page:
         page.next()
@@ -157,7 +165,7 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
         page.next({"1200": upto})
         # After their snapshots, the other nodes may purge older entries by themselves.
         assert [node.status()["purged"]["index"] >= upto for node in cluster] == [False, False, True]
-    with reading(cluster, "members.md", "drain", samples=site.is_direct) as page:
+    with reading(cluster, "maintenance.md", "drain", samples=site.is_direct) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]
         assert cluster.leader().node_id != 3
@@ -165,8 +173,9 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
         assert cluster[3].status()["runtime_config"]["enable_elect"]
 
 
+@pytest.mark.slow
 def test_rolling_restart(cluster: LivedIn):
-    with reading(cluster, "members.md", "rolling-restart") as page:
+    with reading(cluster, "maintenance.md", "rolling-restart") as page:
         for restarted in ([], [1, 2, 3], [2, 3]):
             cluster.healthy()
             before = starts(cluster)
@@ -174,14 +183,15 @@ def test_rolling_restart(cluster: LivedIn):
             assert changed(before, starts(cluster)) == restarted
 
 
+@pytest.mark.slow
 def test_members_and_replace_node(site: Site, cluster: LivedIn):
     cluster.start_empty(4, 5)
-    with reading(cluster, "members.md", "Add nodes", samples=False) as page:
+    with reading(cluster, "maintenance.md", "Add nodes", samples=False) as page:
         del page.left[:-1]  # test_documented_setup.py also makes the files and starts the nodes
         page.next({"10.0.0.4": site.name(4), "10.0.0.5": site.name(5)})
     assert site.voters() == [1, 2, 3, 4, 5]
     site.lead(5)
-    with reading(cluster, "members.md", "Remove nodes") as page:
+    with reading(cluster, "maintenance.md", "Remove nodes") as page:
         page.next({"4 5": "3 5"})
     cluster[5].wait(lambda status: "removed" in [alarm["code"] for alarm in status["alarms"]], "the alarm")
     cluster.retire(5)
@@ -190,11 +200,11 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
     site.lead(1)
     cluster.start_empty(3)
     cluster.retire(4)
-    with reading(cluster, "members.md", "replace-node") as page:
+    with reading(cluster, "maintenance.md", "replace-node") as page:
         page.words |= {"replace-node 3": "replace-node 4", "https://10.0.0.4:9101": site.name(3)}
+        del page.left[:-1]  # test_cluster_apply.py also installs the machine
         page.next()
-        page.next()
-    site.text("members.md", "Checks before a membership change").inline("context refresh")
+    site.text("maintenance.md", "Add nodes").inline("context refresh")
     cluster.nodes = dict(sorted(cluster.nodes.items()))
     assert site.voters() == [1, 2, 3]
     cluster.raftctl("health", "--wait")
@@ -209,7 +219,7 @@ def test_rejoin(site: Site, cluster: LivedIn):
     site.lead(1)
     cluster[3].terminate()
     cluster[3].start("--stopped")
-    site.text("rejoin.md", "If the node does not start").inline("^raftctl rejoin-node")
+    site.text("rejoin.md", "If the node does not start").inline("^raftctl rejoin-node.*http")
     assert retired(cluster)[2] == before[2] + 2
     cluster.healthy()
     with reading(cluster, "rejoin.md", "Retired data", samples=site.is_direct) as page:
@@ -221,7 +231,7 @@ def test_rejoin(site: Site, cluster: LivedIn):
     old = cluster[3].status()["incarnation"]
     cluster.lose(3)
     cluster.start_empty(3)
-    site.text("rejoin.md", "rejoin-node --blank").inline("^raftctl .*--blank")
+    site.text("rejoin.md", "A lost directory").inline("^raftctl rejoin-node")
     assert cluster[3].status()["incarnation"] != old
     assert site.voters() == [1, 2, 3]
 
@@ -274,9 +284,8 @@ def test_tokens(cluster: LivedIn):
             wait_until(lambda node=node: node.client.get("/v1/status", headers=headers).status_code == code, f"{code}")
 
     with reading(cluster, "security.md", "Tokens and roles") as page:
-        copy = page.left[-1]
+        page.left.remove("raftctl cluster apply")  # these nodes read the files in place
         page.next()
-        page.type(copy)
         until_shop_gets(200)
         page.type("raftctl kv put by shop --token-file shop.token")
         while page.left:
@@ -302,7 +311,7 @@ def test_certificates_and_their_ca(site: Site):
     begun, before = starts(cluster), seen()
     with reading(cluster, "security.md", "Renew a certificate") as page:
         page.next()
-        page.next({"orders-1/node-1": "certs/node-1"})
+        page.left.remove("raftctl cluster apply")  # these nodes read the files in place
     until_all(before)
     page = site.text("security.md", "Replace the CA")
     for step in ("cert ca --renew", "cert renew", "--drop-earlier"):
@@ -351,7 +360,7 @@ def test_inspect(lived_in: LivedIn, tmp_path):
     for segment in copy.glob("log/*.seg"):
         segment.write_bytes(segment.read_bytes().replace(b"will be damaged", b"WILL BE DAMAGED"))
     with reading(lived_in, "troubleshooting.md", "inspect") as page:
-        page.next({"/var/lib/raft/n1": copy}, code=14)
+        page.next({"sudo -u raft ": "", "/var/lib/raft": copy}, code=14)
 
 
 def reconfigure(cluster: LivedIn, extra: Callable[[int], str], holds: Callable[[dict], object], tls) -> None:
@@ -388,7 +397,7 @@ def test_a_refused_certificate_and_the_way_to_plaintext_and_back(lived_in: Lived
     reconfigure(cluster, with_tls(f'refuse = ["{shown["fingerprint"]}"]'), bool, tls)
     wait_until(lambda: page.type(line, code=None).code in {4, 12}, "the certificate is refused")
 
-    page = Reader(cluster, sections("security.md")["Back to plaintext"])
+    page = Reader(cluster, sections("configuration.md")["Back to plaintext"])
     allowed = with_tls('mode = "allow"', "insecure_allow_plaintext = true")
     reconfigure(cluster, allowed, lambda now: now["mode"] == "allow", None)
     for node_id in VOTERS:

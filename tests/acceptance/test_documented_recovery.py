@@ -1,4 +1,4 @@
-"""docs/backup.md and docs/disaster.md, followed literally on the lived-in cluster.
+"""docs/disaster.md, followed literally on the lived-in cluster.
 
 A writer runs meanwhile, and every write that it saw acknowledged is looked for afterwards. Each
 test begins with the cluster that the one before has left.
@@ -12,11 +12,14 @@ from contextlib import suppress
 from functools import partial
 
 import httpx
+import pytest
 
 from tests.acceptance.cluster import ROOT, Load, Node, missing, read_all, wait_until
 from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
 from tests.kv.database_files import flip
+
+pytestmark = pytest.mark.full
 
 MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Everything is gone"
 DAMAGED = "Every copy is damaged"
@@ -36,7 +39,9 @@ def save(cluster: LivedIn, name: str) -> None:
 def on(cluster: LivedIn, node_id: int) -> dict[str, object]:
     """Return what the page's paths are on the machine of a node."""
     node = cluster.machines[node_id]
-    return {"/var/lib/raft/n1": node.data, "n1.json": f"n{node_id}.json", "node.toml": node.config}
+    logins = {f"ssh 10.0.0.{host} sudo {user}": "" for host in (1, 2) for user in ("-u raft ", "")}
+    paths = {"/var/lib/raft": node.data, "/etc/raft/node.toml": node.config, "/var/tmp": node.config.parent}
+    return logins | paths | {"n1.json": f"n{node_id}.json"}
 
 
 def plan_and_continue(cluster: LivedIn, page: Reader, survivors=(1,), more: str = "") -> dict:
@@ -71,15 +76,11 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
         assert {key: node.read(key) for key in KEYS} == KEYS
 
 
+@pytest.mark.slow
 def test_every_section_with_commands_is_followed():
     needs_root = "Daily backup"  # test_backups runs the command of its unit
-    assert [heading for heading, text in sections("backup.md").items() if commands(text)] == [
-        SAVE,
-        needs_root,
-        MAX_AGE,
-        OBJECT_STORE,
-    ]
-    followed = ["Restore keys", MAJORITY, DAMAGED, LOST_DISK, "Two clusters", EVERYTHING]
+    followed = [SAVE, needs_root, MAX_AGE, OBJECT_STORE]
+    followed += ["Restore keys", MAJORITY, DAMAGED, LOST_DISK, "Two clusters", EVERYTHING]
     assert [heading for heading, text in sections("disaster.md").items() if commands(text)] == followed
 
 
@@ -92,16 +93,16 @@ def test_backups(lived_in: LivedIn):
     with Load(lived_in, "saved/") as load:
         load.more(50)
         before = set(load.acknowledged)
-        with reading(lived_in, "backup.md", SAVE) as page:
+        with reading(lived_in, "disaster.md", SAVE) as page:
             page.next({"/backup/orders": folder})
         (file,) = folder.glob("*.raftbackup")
         assert before <= set(lived_in.raftctl("backup", "list", str(file), "saved/", "-o", "name").stdout.split())
         unit = (ROOT / "deploy/systemd/raft-backup.service").read_text()
         page.type(re.search(r"^ExecStart=/usr/local/bin/(.*)", unit, re.MULTILINE)[1], {"/var/lib/raft-backup": folder})
         assert len(list(folder.glob("*.raftbackup"))) == 2
-        with reading(lived_in, "backup.md", MAX_AGE) as page:
+        with reading(lived_in, "disaster.md", MAX_AGE) as page:
             page.next()
-        with reading(lived_in, "backup.md", OBJECT_STORE) as page:
+        with reading(lived_in, "disaster.md", OBJECT_STORE) as page:
             page.next()
             page.next()
     recorded = json.loads(lived_in[1].read("raftctl/backup"))
@@ -127,6 +128,7 @@ def test_restore_keys(lived_in: LivedIn):
     assert_sound(lived_in, load)
 
 
+@pytest.mark.slow
 def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: LivedIn):
     # The sample needs a time at which node 1 was up to date. A node records one only every 10 seconds, and
     # the plan ignores a record of entries that the kill kept from the disk.
@@ -231,9 +233,10 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
     for node in lived_in:
         node.kill()
     with reading(lived_in, "disaster.md", DAMAGED) as page:
-        for command in (page.left.pop(0), page.left.pop(0)):
+        for code in (14, 14, 0):
+            command = page.left.pop(0)
             for one in VOTERS:
-                page.type(command, on(lived_in, one) | {"n1.raftbackup": f"n{one}.raftbackup"}, code=14)
+                page.type(command, on(lived_in, one) | {"n1.raftbackup": f"n{one}.raftbackup"}, code=code)
         first = int(re.search(r"^ *(\d+) .*continue with this log", page.next().stdout, re.MULTILINE)[1])
         assert f"hit/{first}" in page.next(on(lived_in, first), code=14).stderr
         others = [node_id for node_id in VOTERS if node_id != first]
@@ -276,7 +279,7 @@ def test_the_old_data_is_brought_back(lived_in: LivedIn):
     retired = re.search(r"retired-[\w-]+", page.next().stdout)[0]
     page = Reader(lived_in, sections("disaster.md")["After the recovery"])
     page.words = on(lived_in, 1)
-    page.inline("^raft-engine restore", {"NAME": retired})
+    page.inline("raft-engine restore", {"NAME": retired})
     for node_id, disk in zip((2, 3), disks, strict=True):
         disk.rename(lived_in[node_id].data)
     lived_in.start()
@@ -299,7 +302,9 @@ def test_two_survivors_were_recovered_separately(lived_in: LivedIn):
         lived_in[other if survivor == 1 else survivor].kill()
 
     with reading(lived_in, "disaster.md", "Two clusters") as two:
-        two.next({"/var/lib/raft/n2": lived_in[2].data})
+        lived_in[2].config.with_name("saved.raftbackup").unlink(missing_ok=True)
+        two.next(on(lived_in, 2))
+        two.next(on(lived_in, 2))
         assert "only/2" in two.next().stdout
         two.next({"order/71": "only/2"})
         two.next(on(lived_in, 2) | {"CLUSTER_ID": lived_in[1].status()["cluster_id"]})
@@ -310,6 +315,7 @@ def test_two_survivors_were_recovered_separately(lived_in: LivedIn):
     assert_sound(lived_in, load)
 
 
+@pytest.mark.slow
 def test_everything_is_gone(lived_in: LivedIn):
     with Load(lived_in, "all/") as load:
         load.more(50)

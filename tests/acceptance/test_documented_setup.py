@@ -3,75 +3,50 @@
 from __future__ import annotations
 
 import json
-import random
-import re
+import shutil
 import ssl
-import subprocess
-import sys
 import threading
 import time
 
 import httpx
 import pytest
 
-from raftctl.client.listening import accepts_connections
-from tests.acceptance.cluster import DEADLINE_S, wait_until
+from tests.acceptance.cluster import DEADLINE_S, RAFT
+from tests.acceptance.deployed import Deployed, write_wheels
 from tests.acceptance.pages import Reader, calm, commands, sections
 from tests.samples import comparing
 
-SET_UP = "A cluster on three machines"
+pytestmark = pytest.mark.full
 
-SCP = """#!/bin/sh
-# scp [-r] FROM... HOST:[TO], with a directory as each machine
-[ "$1" = -r ] && shift
-for to; do :; done
-mkdir -p "machines/${to%%:*}"
-while [ $# -gt 1 ]; do cp -r "$1" "machines/${to%%:*}/${to#*:}" || exit; shift; done
-"""
+SET_UP = "A cluster on three machines"
 
 
 class Machines(Reader):
-    """A reader who repeats the commands for one machine on the others."""
+    """A reader with empty machines."""
 
-    def __init__(self, cluster, text):
-        super().__init__(cluster, text)
-        self.network = f"127.{random.randint(2, 254)}.{random.randint(0, 255)}."
-        self.words["10.0.0."] = self.network
-        self.processes = []
-
-    def folder(self, node):
-        return self._cluster.directory / f"machines/{self.network}{node}/orders-{node}"
-
-    def copy_and_start(self, *nodes):
-        copy, start = self.left.pop(0), self.left.pop(0)
-        for node in nodes:
-            self.type(re.sub(r"(?<=orders-)\d|\d(?=:)", str(node), copy))
-            if node == 2:  # as under systemd
-                (state := self._cluster.directory / "var-lib-raft").mkdir()
-                (self.folder(node) / "data").symlink_to(state)
-            self.start(re.sub(r"\d", str(node), start), self.folder(node))
-        self.until_listening(*nodes)
-
-    def start(self, command, folder):
-        calm(folder / "node.toml")
-        words = [sys.executable, "-m", "raft_engine", *command.split()[1:]]
-        with (folder / "log").open("w") as log:
-            self.processes.append(subprocess.Popen(words, cwd=folder.parent, env=self._cluster.environment(), stderr=log))
-
-    def until_listening(self, *hosts):
-        wait_until(lambda: all(accepts_connections(f"{self.network}{host}:9101", 1) for host in hosts), "the nodes listen")
+    def __init__(self, cluster):
+        super().__init__(cluster, "")
+        self.network = self.words["10.0.0."] = cluster.network
 
     def turn_to(self, page, heading):
         assert self.left == []
         self.left = commands(sections(page)[heading])
 
-    def copy_to_all(self):
-        copy = self.left.pop(0)
-        for node in (1, 2, 3):
-            self.type(copy.replace("10.0.0.1:orders-1", f"10.0.0.{node}:orders-{node}"))
+    def follow(self, page, heading):
+        self.turn_to(page, heading)
+        while self.left:
+            self.next()
 
-    def until_all_have_the_tokens(self):
-        wait_until(lambda: "Every node has the tokens" in self.type("raftctl doctor", code=None).stdout, "doctor says so")
+    def deploy(self):
+        self.turn_to("cluster.md", SET_UP)
+        self.next()
+        for settings in self._cluster.directory.glob("orders-*/node.toml"):
+            calm(settings, RAFT)
+        self.next()
+
+    def copy_tokens(self, *nodes):
+        for node in nodes:
+            shutil.copy(self._cluster.directory / "certs/tokens", self._cluster[node].config.parent)
 
     def findings(self, options=""):
         found = json.loads(self.type(f"raftctl doctor -o json {options}", code=None).stdout)["data"]["findings"]
@@ -84,80 +59,71 @@ class Machines(Reader):
 
 
 @pytest.fixture
-def page(make_cluster):
-    cluster = make_cluster(name="orders")
-    cluster.config.unlink()
-    (cluster.directory / "bin").mkdir()
-    (cluster.directory / "bin/scp").write_text(SCP)
-    (cluster.directory / "bin/scp").chmod(0o755)
-    reader = Machines(cluster, "")
-    yield reader
-    for process in reader.processes:
-        process.kill()
-        process.wait()
-
-
-def test_the_readme_has_the_same_commands():
-    assert commands(sections("../README.md")["On three machines"]) == commands(sections("cluster.md")[SET_UP])
+def page(tmp_path):
+    cluster = Deployed(tmp_path, 5, name="orders")
+    yield Machines(cluster)
+    cluster.end()
 
 
 def test_a_secure_cluster_is_formed_and_grown(page):
-    page.turn_to("cluster.md", SET_UP)
     with comparing("cluster.md", SET_UP) as page.comparison:
-        page.next()
-        page.copy_and_start(1, 2, 3)
-        page.next()
-    page.turn_to("members.md", "Add nodes")
-    with comparing("members.md", "Add nodes") as page.comparison:
-        page.next()
-        page.copy_and_start(4, 5)
-        page.next()
-    assert page.left == []
+        page.deploy()
+    with comparing("maintenance.md", "Add nodes") as page.comparison:
+        page.follow("maintenance.md", "Add nodes")
+    page.comparison = None
     assert page.findings() == {}
-    assert "leadership transferred" in page.type("raftctl transfer-leader").stdout
+    assert "leadership transferred" in page.type("raftctl trigger transfer-leader").stdout
 
     page.type("raftctl token create write shop")
-    assert "copy the tokens file" in page.type("raftctl kv put a b --token-file shop.token", code=12).stderr
-    for node in range(1, 6):
-        page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
+    page.type("raftctl kv put a b --token-file shop.token", code=12)
+    page.copy_tokens(*range(1, 6))
     page.type("raftctl token revoke shop")
-    stale = f"the tokens on nodes 1, 2, 3, 4 and 5 differ from those in {page._cluster.directory}/certs/tokens, and still include shop"
+    stale = f"the tokens on nodes 1, 2, 3, 4 and 5 differ from those in {page._cluster.directory.resolve()}/certs/tokens, and still include shop"
     page.until_doctor_finds({"tokens": stale})
     page.type("raftctl doctor", code=10)
     page.type("raftctl token create write shop --to new.token")
-    for node in range(1, 5):
-        page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
-    page.until_doctor_finds({"tokens": f"the tokens on node 5 differ from those in {page._cluster.directory}/certs/tokens"})
+    page.copy_tokens(*range(1, 5))
+    page.until_doctor_finds(
+        {"tokens": f"the tokens on node 5 differ from those in {page._cluster.directory.resolve()}/certs/tokens"}
+    )
 
     page.type("raftctl token revoke admin --override admin-left")
-    for node in range(1, 6):
-        page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
+    page.copy_tokens(*range(1, 6))
     page.until_doctor_finds(
         {
             "admin": "nodes 1, 2, 3, 4 and 5 have no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         },
         "--token-file new.token",
     )
-    assert "no admin is left" in (page.folder(2) / "log").read_text()
-    assert "node 2 of cluster" in page.type(f"raft-engine inspect --config {page.folder(2)}/node.toml", code=None).stdout
+    assert "no admin is left" in page._cluster[2].log.read_text()
+
+
+def test_timers_a_renewal_and_an_upgrade(page):
+    cluster = page._cluster
+    page.deploy()
+    page.follow("disaster.md", "Daily backup")
+    page.follow("rejoin.md", "On a timer")
+    page.type(f"RAFTCTL_CONFIG={cluster[1].config.with_name('raftctl.toml')} raftctl backup save saved.raftbackup")
+    page.type(f"RAFTCTL_CONFIG={cluster[2].config.with_name('doctor-fix.toml')} raftctl rejoin-node 3 --dry-run")
+    page.follow("security.md", "Renew a certificate")
+    assert cluster[3].config.with_name("node-3.crt").read_text() == (cluster.directory / "certs/node-3.crt").read_text()
+    earlier = cluster[1].software
+    write_wheels(cluster.directory / "wheels", first=": newer")
+    page.follow("maintenance.md", "Upgrade node by node")
+    assert cluster[1].software != earlier
 
 
 def test_an_ordinary_week(page):
     here = page._cluster.directory
-    _new, *steps = commands(sections("cluster.md")[SET_UP])
-    page.left = [*commands(sections("cluster.md")["Correct a mistyped host"]), *steps]
-    page.next()
-    assert page.next().stdout.endswith("raftctl init\n")
-    page.copy_and_start(1, 2, 3)
-    page.next()
-    assert "now belongs" not in page.type("raftctl status").stderr  # init has bound the context
+    page.type(commands(sections("cluster.md")[SET_UP])[0].replace("10.0.0.3", "10.0.0.33"))
+    page.deploy()
+    assert "now belongs" not in page.type("raftctl status").stderr  # the context is bound already
 
     def give_access(laptop):
         page.turn_to("security.md", "Give a colleague access")
         page.next()
-        page.copy_to_all()
         page.next()
-        page.until_all_have_the_tokens()
+        page.next()
         while page.left:
             page.next(on(laptop))
 
@@ -165,18 +131,12 @@ def test_an_ordinary_week(page):
         return {"raftctl ": f"RAFTCTL_CONFIG={laptop}/config.toml raftctl "}
 
     give_access("lost")
-    page.turn_to("security.md", "Revoke a client's certificate")
-    page.next()
-    page.copy_to_all()
-    page.until_all_have_the_tokens()
-    page.next()
+    page.follow("security.md", "Revoke a client's certificate")
     give_access("new")
     page.type("raftctl status", on("lost"), code=12)
 
     old = page.type("raftctl token create write shop -o json").data["id"]
-    page.left = ["scp certs/tokens 10.0.0.1:orders-1/"]
-    page.copy_to_all()
-    page.until_all_have_the_tokens()
+    page.type("raftctl cluster apply")
     token, statuses, is_done = [(here / "shop.token").read_text().strip()], set(), threading.Event()
 
     def read():
@@ -192,13 +152,10 @@ def test_an_ordinary_week(page):
     try:
         page.turn_to("security.md", "Rotate a credential")
         assert f"raftctl token revoke {old}" in page.next().stderr
-        page.copy_to_all()
-        page.until_all_have_the_tokens()
         page.next()
         token[0] = (here / "shop-2.token").read_text().strip()
         page.next({"5f3a9c1e": old})
-        page.copy_to_all()
-        page.until_all_have_the_tokens()
+        page.next()
     finally:
         is_done.set()
         reading.join()
@@ -209,15 +166,9 @@ def test_an_ordinary_week(page):
     assert "node 1: does not use its latest certificate" in page.type("raftctl doctor", code=None).stdout
     page.type("raftctl health --wait")
     page.type("raftctl drain 10.0.0.3")
-    page.processes[2].terminate()
-    page.processes[2].wait()
-    moved = page.folder(3).parent.rename(here / f"machines/{page.network}9") / "orders-3"
-    page.turn_to("members.md", "Move a machine")
-    page.next()
-    page.next()
-    page.start(page.left.pop(0), moved)
-    page.until_listening(9)
-    page.next()
+    (moved := page._cluster[3]).systemctl("stop")
+    moved.directory.with_name(f"{page.network}9").symlink_to(moved.directory)
+    page.follow("maintenance.md", "Move a machine")
     page.type("raftctl health --wait")
     assert page.findings() == {}
     assert f"member set-address {page.network}9" in page.type("raftctl history").stdout

@@ -1,12 +1,13 @@
 """The README's first screen, the quick start and the page on scripting, run as a script runs them.
 
-There is no terminal, and no command is repeated.
+Only the README is also typed on a terminal. No command is repeated.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,9 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.local_cluster import Sandbox
-from tests.acceptance.cluster import DEADLINE_S, RAFT, ROOT
-from tests.acceptance.pages import calm
+from tests.acceptance.cluster import DEADLINE_S, ROOT
+from tests.acceptance.pages import at_a_terminal, prepare_calm_sandbox
 from tests.ports import free_sandbox_port
 from tests.samples import commands, comparing, sections
 
@@ -28,6 +28,7 @@ class Script:
     """Runs lines in a shell. Only the ports and the timeouts of the local cluster differ from those on the pages."""
 
     def __init__(self, tool):
+        self.tool = tool
         self.port = free_sandbox_port()
         self._directory = tool.directory
         programs = tool.directory / "bin"
@@ -36,12 +37,6 @@ class Script:
         (programs / "raftctl").chmod(0o755)
         Path(tool.directory, "examples").symlink_to(ROOT / "examples")
         self._environment = tool.environment(PATH=f"{programs}:{os.environ['PATH']}", NO_PROXY="*")
-
-    def prepare_calm_cluster(self):
-        """Write the files that `dev up` will find, so that leadership changes only when a command asks for it."""
-        sandbox = Sandbox.create(Path(self._environment["RAFTCTL_DEV_DIR"]), 3, self.port)
-        for settings in sandbox.directory.glob("*/node.toml"):
-            calm(settings, RAFT)
 
     def run(self, command, code=0):
         line = command.replace("raftctl dev up", f"raftctl dev up --base-port {self.port}")
@@ -75,66 +70,79 @@ class Script:
 
 @pytest.fixture
 def script(make_cluster):
-    tool = make_cluster(1)
+    tool = make_cluster(1, name="dev")
     tool.config.unlink()
     made = Script(tool)
+    prepare_calm_sandbox(tool, made.port)
     yield made
     made.run("raftctl dev down --purge", code=None)
 
 
-@pytest.mark.essential
-def test_the_first_screen_of_the_readme(script):
+@pytest.mark.parametrize("has_terminal", [pytest.param(True, marks=pytest.mark.slow), False])
+def test_the_first_screen_of_the_readme(script, has_terminal):
     first_screen = "".join((ROOT / "README.md").read_text("utf-8").splitlines(keepends=True)[:24])
-    lines = [line for line in commands(first_screen) if line.startswith("raftctl ")]
-    assert {"elect", "purge-log", "rejoin-node"} <= set(" ".join(lines).split())
-    script.prepare_calm_cluster()
-    script.run("set -e\n" + "\n".join(lines))
+    up, *lines = (line for line in commands(first_screen) if line.startswith("raftctl "))
+    confirmation, force, snapshot = re.findall(r"`(--.*?)`", first_screen)
+    script.run(up)
+    leader = script.data("raftctl status")["leader"]
+    for line, option in zip(lines, (force, snapshot, ""), strict=True):
+        if has_terminal:
+            ran, screen = at_a_terminal(script.tool, line)
+            assert ran.code == 0, screen
+        else:
+            script.run(f"{line} {option} {confirmation}")
+        status = script.data("raftctl status")
+        assert "elect" not in line or status["leader"] != leader
+        assert "purge-log" not in line or any(node["status"]["purged"] for node in status["nodes"])
     assert [run["outcome"] for run in script.data("raftctl runs list")["items"]] == ["done"]
 
 
+@pytest.mark.slow
 def test_the_readme_sets_up_three_machines_as_the_tested_page_does():
     tested = commands(sections("cluster.md")["A cluster on three machines"])
     assert commands(sections("../README.md")["On three machines"]) == tested
 
 
+@pytest.mark.slow
 def test_the_quick_start(script):
-    script.prepare_calm_cluster()
     script.follow(comparing(QUICKSTART, "Start a cluster"))
     script.follow(comparing(QUICKSTART, "Write and read"))
     script.follow(comparing(QUICKSTART, "Force an election"))
-    pid = next(node["pid"] for node in script.data("raftctl dev status")["items"] if node["node"] == 2)
-    script.follow(comparing(QUICKSTART, "Kill the leader"), {"raftctl health": 10}, {"PID": pid})
+    script.follow(comparing(QUICKSTART, "Stop the leader"), {"raftctl health": 10})
     script.follow(comparing(QUICKSTART, "Purge the log"))
     script.follow(comparing(QUICKSTART, "Rebuild a node"))
+    directory = script.data("raftctl dev status")["directory"]
+    script.follow(comparing(QUICKSTART, "Empty a node by hand"), words={"~/.local/state/raftctl/dev": directory})
+    script.run("raftctl verify")
     assert script.run("raftctl kv get greeting").stdout.strip() == "again"
     script.follow(comparing(QUICKSTART, "Clean up"))
 
 
+@pytest.mark.full
 @needs_jq
 def test_the_script_for_cron(script):
-    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     script.follow(comparing(SCRIPTING, "A complete script"))
-    assert "no snapshot" not in script.run("examples/nightly.sh dev").stdout
+    assert "purged up to" in script.run("examples/nightly.sh dev").stdout
     assert json.loads(script.run("examples/nightly.sh nowhere", code=3).stderr)["code"] == "config"
     (cron,) = (line for line in sections(SCRIPTING)["A complete script"].splitlines() if line.startswith("17 3 "))
-    script.run(cron.partition("/opt/raft/bin/")[2].replace("orders", "dev"))
+    script.run(cron.partition("/usr/local/bin/")[2].replace("orders", "dev"))
 
 
+@pytest.mark.full
 def test_the_json_documents(script):
-    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     refusal = "raftctl purge-log --upto 1200 --node 2 --yes -o json"
-    assert script.follow(comparing(SCRIPTING, "Errors"), {refusal: 5}).stdout == ""
-    assert script.follow(comparing(SCRIPTING, "Results")).stderr == ""
-    script.follow(comparing(SCRIPTING, "The receipt of a rejoin"))
+    assert script.follow(comparing("json.md", "Errors"), {refusal: 5}).stdout == ""
+    assert script.follow(comparing("json.md", "Results")).stderr == ""
+    script.follow(comparing("json.md", "The receipt of a rejoin"))
     for unconfirmed in ("purge-log --upto 1200 --snapshot --node 2", "rejoin-node 3 --yes"):
         assert json.loads(script.run(f"raftctl {unconfirmed} -o json", code=2).stderr)["code"] == "confirmation_needed"
 
 
+@pytest.mark.full
 @needs_jq
 def test_the_samples_of_the_http_api(script):
-    script.prepare_calm_cluster()
     script.run("raftctl dev up")
     script.run("raftctl trigger snapshot --all")
     leader = script.data("raftctl status")["leader"]

@@ -13,7 +13,7 @@ from raftctl.client.listening import accepts_connections
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcdutl
 from tests.acceptance.etcd_failure_points import Case, Lab, play
 
-pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
+pytestmark = [needs_etcdutl, pytest.mark.full]
 
 
 def test_the_undo_of_a_restore_goes_on_past_a_machine_that_is_off(tmp_path: Path):

@@ -15,11 +15,12 @@ from tests.acceptance.etcd_cluster import needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.kubernetes_api import Kubernetes
 
+pytestmark = pytest.mark.full
+
 _OPTIONS = {"cacert": "cafile", "cert": "certfile", "key": "keyfile"}
 _MAPS = "/api/v1/namespaces/data/configmaps"
 
 
-@pytest.mark.exhaustive
 @needs_etcdutl
 def test_kubernetes_agrees_with_the_store_after_a_rebuild_a_full_database_and_restores(tmp_path: Path):
     if missing := [program for program in ("kube-apiserver", "kubectl") if shutil.which(program) is None]:

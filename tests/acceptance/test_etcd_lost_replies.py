@@ -10,7 +10,7 @@ import pytest
 from tests.acceptance.etcd_cluster import EtcdCluster, needs_etcd, needs_etcdctl
 from tests.acceptance.etcd_proxy import EtcdProxy
 
-pytestmark = [pytest.mark.exhaustive, needs_etcd, needs_etcdctl]
+pytestmark = [needs_etcd, needs_etcdctl, pytest.mark.full]
 
 
 @pytest.fixture(scope="module")

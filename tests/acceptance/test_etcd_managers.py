@@ -14,8 +14,9 @@ from tests.acceptance.etcd_cluster import CURRENT, needs_etcd, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
 
+pytestmark = pytest.mark.full
 
-@pytest.mark.exhaustive
+
 @needs_etcd
 @pytest.mark.parametrize("manager", COMMANDS)
 def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_manager(tmp_path: Path, manager: str):
@@ -40,7 +41,6 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
             assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
 
 
-@pytest.mark.exhaustive
 @needs_etcdutl
 def test_an_interrupted_rebuild_of_another_machine_is_finished_by_what_is_printed(tmp_path: Path):
     with ControlPlane(tmp_path) as plane:
@@ -85,6 +85,7 @@ def kubeadm(folder: Path, verb: str) -> int:
     return subprocess.run(["sh", ROOT / "examples/etcd/kubeadm.sh", verb], env=env, check=False, timeout=60).returncode
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mount", "data"), [("/var/lib/etcd", "restored"), ("/var/lib/", "restored/etcd")])
 def test_kubeadm_wipes_the_directory_that_the_manifest_mounts(tmp_path: Path, mount: str, data: str):
     (tmp_path / data / "member").mkdir(parents=True)
@@ -93,6 +94,7 @@ def test_kubeadm_wipes_the_directory_that_the_manifest_mounts(tmp_path: Path, mo
     assert [path.name[:8] for path in (tmp_path / data).iterdir()] == ["retired-"]
 
 
+@pytest.mark.slow
 def test_kubeadm_stops_no_member_whose_directory_is_unknown(tmp_path: Path):
     (tmp_path / "etcd.yaml").write_text(_MANIFEST.format(mount="/other", host=tmp_path), "utf-8")
     assert kubeadm(tmp_path, "stop") == 1

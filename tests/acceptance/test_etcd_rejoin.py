@@ -17,7 +17,7 @@ import pytest
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcd, needs_etcdctl
 
-pytestmark = [needs_etcd, needs_etcdctl]
+pytestmark = [needs_etcd, needs_etcdctl, pytest.mark.full]
 STEPS = ("preflight", "stop", "remove", "wipe", "add", "start", "catch-up", "prove")
 BEGUN = '"event":"step_begun".*"step":"{}"'
 
@@ -67,6 +67,7 @@ class Writer:
         wait_until(lambda: len(self.acknowledged) >= goal, f"{count} more writes are acknowledged")
 
 
+@pytest.mark.slow
 def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdCluster):
     leader = cluster.data("status")["leader"]
     before = cluster.ids()
@@ -84,7 +85,6 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
     assert [] == sorted({*writer.acknowledged} - {*found})
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("step", ["remove", "start"])  # test_lost_runners.py goes on after each one
 def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     node = STEPS.index(step) % 3 + 1
@@ -94,7 +94,6 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     assert cluster.data("status")["failure_tolerance"] == 1
 
 
-@pytest.mark.exhaustive
 def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):
     script, runs = cluster.folder / "member.sh", cluster.folder / "state" / "runs"
     working, known = script.read_text("utf-8"), {*runs.glob("*.jsonl")}
@@ -114,7 +113,6 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
     cluster.etcdctl("del", "raftctl/lock", everywhere=True)
 
 
-@pytest.mark.exhaustive
 def test_a_run_goes_on_after_the_leader_has_restarted(cluster: EtcdCluster):
     leader = cluster.data("status")["leader"]
     process, _journal = cluster.begun(BEGUN.format("wipe"), "rejoin-node", str(leader % 3 + 1))
@@ -122,7 +120,6 @@ def test_a_run_goes_on_after_the_leader_has_restarted(cluster: EtcdCluster):
     assert process.wait(120) == 0
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("blamed", [None, 1])
 def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdCluster, blamed: int | None):
     assert cluster.etcdctl("put", "damaged", "0123456789", everywhere=True).returncode == 0
@@ -138,7 +135,6 @@ def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdClus
     assert cluster.data("verify", "digest")["equal"] is True
 
 
-@pytest.mark.exhaustive
 def test_with_an_even_number_of_voters_it_returns_as_a_learner_first(tmp_path: Path):
     with EtcdCluster(tmp_path, 4) as cluster:
         cluster.form()
@@ -168,7 +164,7 @@ def replace(cluster: EtcdCluster, line: str, new: int) -> set[int]:
     return {node["node_id"] for node in status["nodes"]} - {None}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dead: bool):
     with EtcdCluster(tmp_path, 4) as cluster:
@@ -178,7 +174,6 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
         assert replace(cluster, f"replace-node 3 --with m4={cluster.peers[4]}", 4) == {1, 2, 4}
 
 
-@pytest.mark.exhaustive
 def test_a_voter_that_has_never_started_is_replaced_at_its_own_address_as_doctor_advises(tmp_path: Path):
     """A restore leaves such a voter if it ends before the voter has got its new data."""
     with EtcdCluster(tmp_path, options=("--strict-reconfig-check=false",)) as cluster:
@@ -202,7 +197,6 @@ def _members_known_to(peer: str) -> int:
         return 0
 
 
-@pytest.mark.exhaustive
 def test_the_loss_that_the_rules_prevent(tmp_path: Path):
     """By hand: a wiped member returns under its old id, and an acknowledged write is gone. raftctl
     refuses to begin.
@@ -229,7 +223,6 @@ def test_the_loss_that_the_rules_prevent(tmp_path: Path):
         assert "kvs" not in json.loads(read)
 
 
-@pytest.mark.exhaustive
 def test_the_only_endpoint_is_rebuilt_by_a_run_that_is_resumed(tmp_path: Path):
     with EtcdCluster(tmp_path) as cluster:
         cluster.start()
@@ -242,7 +235,6 @@ def test_the_only_endpoint_is_rebuilt_by_a_run_that_is_resumed(tmp_path: Path):
         assert cluster.data("status")["failure_tolerance"] == 1
 
 
-@pytest.mark.exhaustive
 def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
     with EtcdCluster(tmp_path) as cluster:
         cluster.form()
@@ -252,7 +244,6 @@ def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
         assert "did not happen within 10" in result.stdout + result.stderr, result
 
 
-@pytest.mark.exhaustive
 def test_a_member_that_hangs_is_not_taken_for_stopped(tmp_path: Path):
     with EtcdCluster(tmp_path) as cluster:
         cluster.form()

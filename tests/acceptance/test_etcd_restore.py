@@ -15,7 +15,7 @@ from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.releases import RELEASED, source_of
 
-pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
+pytestmark = [needs_etcdutl, pytest.mark.full]
 RESTORE = ("backup", "restore", "--etcdutl", str(CURRENT and CURRENT.with_name("etcdutl")))
 
 
@@ -62,6 +62,7 @@ def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_prin
         assert not [*tmp_path.glob("state/runs/*.members")]
 
 
+@pytest.mark.slow
 def test_a_snapshot_replaces_the_data_and_the_revision_never_goes_back(tmp_path: Path):
     with EtcdCluster(tmp_path) as cluster:
         cluster.form()

@@ -8,8 +8,9 @@ import pytest
 
 from tests.acceptance.etcd_cluster import OTHER_PROGRAMS, EtcdCluster
 
+pytestmark = pytest.mark.full
 
-@pytest.mark.exhaustive
+
 @pytest.mark.skipif(not OTHER_PROGRAMS, reason="there is no second version of etcd: sh scripts/install_etcd.sh")
 @pytest.mark.parametrize("program", OTHER_PROGRAMS, ids=lambda path: path.parent.name)
 def test_another_version_is_read_changed_and_rebuilt(tmp_path: Path, program: Path):

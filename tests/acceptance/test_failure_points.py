@@ -8,7 +8,7 @@ import pytest
 
 from tests.acceptance.failure_points import SUBJECTS, Case, cases, try_case
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.full
 ALWAYS = {
     "rejoin-http": [Case("protect/barrier", "killed before", "a colleague finishes", "runs resume")],
     "rejoin-command": [

@@ -7,8 +7,12 @@ import hashlib
 import json
 import tarfile
 
+import pytest
+
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.lived_in import KEYS
+
+pytestmark = pytest.mark.full
 
 CONFIRMED = ("--yes", "--confirm", "orders")
 

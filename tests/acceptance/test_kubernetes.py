@@ -19,6 +19,8 @@ import pytest
 from tests.acceptance.cluster import DEADLINE_S, RAFT, ROOT, wait_until
 from tests.acceptance.kubernetes_page import commands_of, manifest
 
+pytestmark = pytest.mark.full
+
 USER = "10001"
 PODS = (0, 1, 2)
 TIMERS = "[raft]\n" + "".join(f"{name} = {value}\n" for name, value in RAFT.items())
@@ -36,7 +38,6 @@ class Pods:
         self.node, self.operator = (manifest(kind)["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
         self.settings = manifest("ConfigMap")["data"]
         self.running: dict[int, subprocess.Popen[bytes]] = {}
-        self._files = ""
         self._versions = itertools.count()
         (directory / "hosts").write_text("".join(f"{address(pod)} raft-{pod}.raft\n" for pod in PODS))
 
@@ -49,12 +50,10 @@ class Pods:
         match words:
             case ["raftctl", *_]:
                 self.shell(line)
-            case ["ctl", *_]:
-                self.shell(f"{self.in_operator_pod()} raft{line}")
             case ["kubectl", "exec", *_]:
                 self.shell(f"{self.in_operator_pod()} {line.partition(' -- ')[2]}")
             case ["kubectl", "create", "secret", "generic", name, *_]:
-                self.write_secret(name, self.shell(f"{self._files}; echo {line.partition('|')[0]}").split())
+                self.write_secret(name, self.shell(f"echo {line.partition('|')[0]}").split())
             case ["kubectl", "apply", *_] | ["kubectl", "scale", *_, "--replicas=3"]:
                 self.start(*PODS)
             case ["kubectl", "scale", *_, "--replicas=0"]:
@@ -66,15 +65,13 @@ class Pods:
                 self.settings = {name: text for name, text in self.settings.items() if name not in removed}
             case ["kubectl", "delete", "pvc", *claims]:
                 for claim in (claim for claim in claims if not claim.startswith("-")):
-                    (self.directory / claim).rename(self.directory / f"deleted-{next(self._versions)}")
+                    (self.directory / claim).rename(self.directory / f"{next(self._versions)}.lost")
             case ["kubectl", "delete", "pod", name]:
                 self.stop(int(name[-1]))
                 wait_until(self.has_leader, "one of the other pods leads")
                 self.start(int(name[-1]))
-            case _ if line.startswith("files="):
-                self._files = line
             case _:
-                assert words[0] == "ctl()", line
+                pytest.fail(f"no stand-in for: {line}")
 
     def shell(self, line: str) -> str:
         environment = {"PATH": f"{sys.prefix}/bin:{os.defpath}", "HOME": str(self.directory)}
@@ -183,14 +180,13 @@ def pods(tmp_path: Path):
         sys.stdout.write(log.read_text()[-2000:])  # shown if the test fails
 
 
-@pytest.mark.exhaustive
 def test_the_pods_are_operated_as_the_page_says(pods: Pods):
     pods.follow("Set up")
     pods.follow("Run raftctl")
     pods.ctl("kv put greeting hello")
     first = pods.statuses()
 
-    *changes, doctor = commands_of("Change certificates, tokens and settings")
+    *changes, doctor = commands_of("Change certificates and tokens")
     for line in changes:
         pods.type(line)
     old = {status["tls"]["certificate"]["fingerprint"] for status in first}
@@ -199,6 +195,9 @@ def test_the_pods_are_operated_as_the_page_says(pods: Pods):
         lambda: all(pods.answers(pod, "/v1/kv/greeting?consistency=stale", "shop.token") for pod in PODS), "the token"
     )
     pods.type(doctor)  # it reports a problem while only some nodes have loaded the new token
+
+    job = manifest("CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    pods.shell(shlex.join([*pods.inside(job, "job"), *job["containers"][0]["command"]]))
 
     pods.follow("Rebuild a node")
     assert pods.statuses()[2]["incarnation"] != first[2]["incarnation"]

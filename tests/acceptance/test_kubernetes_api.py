@@ -12,10 +12,11 @@ import pytest
 
 from tests.acceptance.kubernetes_api import Kubernetes
 
+pytestmark = pytest.mark.full
+
 PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl")
 
 
-@pytest.mark.exhaustive
 def test_kubernetes_takes_the_manifests_and_the_commands_of_the_page(tmp_path: Path):
     if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
         pytest.skip(f"needs {', '.join(missing)} (conda-forge: kubernetes-server, kubernetes-client)")
@@ -27,7 +28,7 @@ def test_kubernetes_takes_the_manifests_and_the_commands_of_the_page(tmp_path: P
         assert {"ca.crt", "tokens", *(f"node-{node}.{end}" for node in "123" for end in ("crt", "key"))} == secret.keys()
         assert {"node.toml"} == kubernetes.data_of("configmap raft").keys()
 
-        kubernetes.follow("Change certificates, tokens and settings")
+        kubernetes.follow("Change certificates and tokens")
         assert ["ca.crt"] == [name for name, data in kubernetes.data_of("secret raft").items() if data == secret[name]]
 
         kubernetes.follow("Rebuild a node")
@@ -36,3 +37,6 @@ def test_kubernetes_takes_the_manifests_and_the_commands_of_the_page(tmp_path: P
 
         kubernetes.follow("Restore a backup")
         kubernetes.until_all_exist(none_of=frozenset(uid for name, uid in second.items() if name.startswith("data-")))
+
+        kubernetes.follow("Change settings, or upgrade")
+        kubernetes.follow("Repair automatically")

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.lived_in import LivedIn
+
+pytestmark = pytest.mark.full
 
 
 def test_acknowledged_writes_come_back_and_newer_ones_stay(lived_in: LivedIn):

@@ -13,7 +13,7 @@ from tests.acceptance.cluster import Load, missing, wait_until
 from tests.acceptance.etcd_cluster import EtcdCluster, environment, needs_etcd
 from tests.acceptance.lived_in import LivedIn
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.full
 
 
 def lose_after(steps: str, line: str, env: dict[str, str], after=lambda _step: None) -> None:

@@ -7,7 +7,11 @@ from __future__ import annotations
 import json
 import shlex
 
+import pytest
+
 from tests.acceptance.tls_files import Files
+
+pytestmark = pytest.mark.full
 
 
 def stored(cluster) -> dict[int, str]:

@@ -9,6 +9,8 @@ import pytest
 from tests.acceptance.cluster import Cluster, Load, missing
 from tests.acceptance.conftest import ClusterMaker
 
+pytestmark = pytest.mark.full
+
 FIRST = (1, 2, 3)
 
 
@@ -55,6 +57,7 @@ def test_a_node_that_joined_knows_the_id_of_its_cluster_and_keeps_it(grown: Clus
     grown[4].wait(lambda status: status["leader"] is not None, "a leader")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raft_engine.__main__ import main
 from tests.acceptance.cluster import Cluster, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.ports import free_ports
+
+pytestmark = pytest.mark.full
 
 
 def give_new_ports(cluster: Cluster, node: Node) -> str:

@@ -7,7 +7,11 @@ from __future__ import annotations
 import json
 import signal
 
+import pytest
+
 from tests.acceptance.cluster import Cluster, Load, wait_until
+
+pytestmark = pytest.mark.slow
 
 
 def test_what_is_explained_is_what_then_happens(shared: Cluster):
@@ -15,7 +19,7 @@ def test_what_is_explained_is_what_then_happens(shared: Cluster):
     heir = shared.followers()[0].node_id
     explanation = shared.raftctl("explain", "transfer-leader", "--to", str(heir), "-o", "json").data
     assert [True] == [chance["can_win"] for chance in explanation["elections"][0]["chances"] if chance["node"] == heir]
-    assert (explanation["refused"], explanation["undo"]) == (False, f"raftctl transfer-leader --to {leader}")
+    assert (explanation["refused"], explanation["undo"]) == (False, f"raftctl trigger transfer-leader --to {leader}")
     shared.raftctl("transfer-leader", "--to", str(heir), "--yes")
     assert shared.leader().node_id == heir
 

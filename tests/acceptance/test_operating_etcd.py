@@ -9,7 +9,7 @@ import pytest
 
 from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd, needs_etcdctl
 
-pytestmark = [needs_etcd, needs_etcdctl]
+pytestmark = [needs_etcd, needs_etcdctl, pytest.mark.full]
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def pids(cluster: EtcdCluster) -> dict[int, int]:
     return found
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_all_members_are_restarted_the_leader_last(cluster: EtcdCluster):
     leader, before, incarnations = cluster.data("status")["leader"], pids(cluster), cluster.ids()
     receipt = cluster.data("rolling-restart", "--driver", "local", "--yes")
@@ -54,7 +54,6 @@ def test_all_members_are_restarted_the_leader_last(cluster: EtcdCluster):
     assert "NAME" in cluster.done("nodes")
 
 
-@pytest.mark.exhaustive
 def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: EtcdCluster):
     config = cluster.folder / "config.toml"
     before = config.read_text("utf-8")
@@ -84,6 +83,7 @@ def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: Etcd
     assert cluster.data("status")["failure_tolerance"] == 1
 
 
+@pytest.mark.slow
 def test_only_healthy_clusters_are_restarted(cluster: EtcdCluster):
     before = pids(cluster)
     cluster.raise_alarm(cluster.ids()[3])
@@ -93,6 +93,7 @@ def test_only_healthy_clusters_are_restarted(cluster: EtcdCluster):
     cluster.done("alarm", "clear", "--yes", "--override", "data-agrees")
 
 
+@pytest.mark.slow
 def test_explain_and_a_missing_command(cluster: EtcdCluster):
     assert "while one node is away" in cluster.done("explain", "rolling-restart")
     assert "data to send to node 2: at least" in cluster.done("explain", "rejoin-node", "m2")
@@ -102,14 +103,12 @@ def test_explain_and_a_missing_command(cluster: EtcdCluster):
     assert "stop = 'ssh root@HOST /usr/local/sbin/etcd-member stop'" in refused.stderr
 
 
-@pytest.mark.exhaustive
 def test_a_restart_that_was_killed_is_resumed(cluster: EtcdCluster):
     journal = cluster.killed('"stopped_', "rolling-restart", "--driver", "local")
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("status")["failure_tolerance"] == 1
 
 
-@pytest.mark.exhaustive
 def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tmp_path: Path):
     """Its alarm makes etcd refuse every write, also that of the lock."""
     urls = f"{cluster.peers[2]},http://127.0.0.2:{cluster.peers[2].rpartition(':')[2]}"
@@ -127,7 +126,6 @@ def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tm
     assert "alarm" not in cluster.done("status")
 
 
-@pytest.mark.exhaustive
 def test_an_alarm_that_a_removed_member_left_is_seen_and_cleared(cluster: EtcdCluster):
     cluster.raise_alarm("abc")
     assert "of the removed member abc" in cluster.done("status")

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.acceptance.cluster import Cluster
 from tests.browser import chromium
+
+pytestmark = pytest.mark.full
 
 
 def test_the_page_follows_a_killed_leader_and_a_rejoin(cluster: Cluster, tmp_path: Path):

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from tests.acceptance.cluster import CALM, QUICK, Cluster, wait_until
+import pytest
+
+from tests.acceptance.cluster import QUICK, Cluster, wait_until
 from tests.acceptance.conftest import ClusterMaker
+
+pytestmark = pytest.mark.full
 
 
 def test_init_forms_a_cluster_once_and_a_second_one_finds_it_done(make_cluster: ClusterMaker):
@@ -23,6 +27,7 @@ def test_init_forms_a_cluster_once_and_a_second_one_finds_it_done(make_cluster: 
     cluster.raftctl("health", "--wait")
 
 
+@pytest.mark.slow
 def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
     leader = shared.leader().node_id
     follower = next(node.node_id for node in shared if node.node_id != leader)
@@ -38,6 +43,7 @@ def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
     assert shared.leader().node_id == follower
 
 
+@pytest.mark.slow
 def test_keys_of_the_command_line_are_keys_of_the_cluster(shared: Cluster):
     revision = shared.raftctl("kv", "put", "colour", "green", "-o", "json").data["revision"]
     assert shared.raftctl("kv", "get", "colour").stdout == "green"
@@ -53,7 +59,7 @@ def rules_of_doctor(cluster: Cluster, code: int) -> set[str]:
 
 
 def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(make_cluster: ClusterMaker):
-    cluster = make_cluster(**CALM)
+    cluster = make_cluster()
     cluster.begin()
     cluster.raftctl("health", "--wait")
     first, second = cluster.followers()

@@ -7,6 +7,8 @@ import pytest
 from tests.acceptance.cluster import QUICK, Cluster, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_follower_serves_the_newest_value_at_once(shared: Cluster):
     assert [node.read("counter") for node in shared] == [None] * 3
@@ -26,7 +28,6 @@ def test_a_lease_read_is_served_by_the_leader_and_refused_by_a_follower(shared: 
     assert shared.followers()[0].get("leased", consistency="lease").status_code == 421
 
 
-@pytest.mark.essential
 def test_a_deposed_leader_does_not_serve_an_old_value(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK)
     cluster.begin()

@@ -12,6 +12,8 @@ import pytest
 from tests.acceptance.cluster import Cluster, Json, Load
 from tests.acceptance.rejoining import SURE, assert_nothing_lost, assert_whole, files, fill, rejoin
 
+pytestmark = pytest.mark.full
+
 
 def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(cluster: Cluster):
     fill(cluster)
@@ -29,7 +31,7 @@ def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(clus
     assert_whole(cluster, node)
 
 
-@pytest.mark.essential
+@pytest.mark.slow
 def test_a_node_is_rebuilt_under_load_and_no_acknowledged_write_is_lost(cluster: Cluster):
     fill(cluster)
     node = cluster.followers()[0]
@@ -58,6 +60,7 @@ def node_states(cluster: Cluster) -> list[Json]:
     return [{key: node.status()[key] for key in keys} for node in cluster if node.alive]
 
 
+@pytest.mark.slow
 def test_a_dry_run_measures_every_rule_and_changes_nothing(shared: Cluster):
     fill(shared, 20)
     node = shared.followers()[0]
@@ -76,6 +79,7 @@ def test_a_dry_run_measures_every_rule_and_changes_nothing(shared: Cluster):
         "one-leader",
         "others-healthy",
         "snapshot-or-log",
+        "source-agrees",
         "space",
     ]
     assert all(rule["measured"] and rule["threshold"] for rule in rules.values())
@@ -97,19 +101,18 @@ def test_it_is_refused_with_rules_and_numbers_when_another_node_is_down(cluster:
 # -- a lost directory ------------------------------------------------------------------------------
 
 
-def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation(cluster: Cluster):
+def test_the_same_line_rebuilds_a_healthy_node_and_then_a_lost_disk(cluster: Cluster):
     fill(cluster)
     node = cluster.followers()[0]
     old_incarnation = node.status()["incarnation"]
     with Load(cluster, "load/") as load:
         load.more(20)
+        assert rejoin(cluster, node).data["incarnation"] == old_incarnation
         node.kill()
         shutil.rmtree(node.data)
         node.start()
         cluster.leader(among=[each.node_id for each in cluster if each is not node])
-        refused = rejoin(cluster, node, code=5).error
-        assert "--blank" in refused["hint"]
-        receipt = rejoin(cluster, node, "--blank").data
+        receipt = rejoin(cluster, node).data
         load.more(20)
     assert receipt["old_lives"] == [old_incarnation]
     assert receipt["incarnation"] == node.status()["incarnation"] != old_incarnation

@@ -6,8 +6,12 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
+
 from tests.acceptance.cluster import Cluster, Json, Load, Node, missing
 from tests.acceptance.rejoining import SURE, allow, assert_nothing_lost, assert_whole, fill, others
+
+pytestmark = pytest.mark.full
 
 
 def empty(node: Node) -> None:
@@ -59,7 +63,7 @@ def test_a_directory_wiped_without_permission_loses_nothing_and_the_alarm_names_
         assert "node_reverted" in ill.stdout
         load.more(20)
         assert missing(load, cluster.leader(among=others(cluster, node))) == []
-        assert alarm["hint"] == f"raftctl rejoin-node {node.node_id} --blank"
+        assert alarm["hint"] == f"raftctl rejoin-node {node.node_id}"
         cluster.raftctl(*alarm["hint"].split()[1:], *SURE)
         cluster.raftctl("health", "--wait")
         load.more(20)

@@ -14,6 +14,8 @@ from tests.acceptance.cluster import Cluster
 from tests.acceptance.rejoining import SURE, assert_whole, files, fill, journal_says, rejoin
 from tests.acceptance.service import with_commands
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def commanded(cluster: Cluster) -> Iterator[Cluster]:

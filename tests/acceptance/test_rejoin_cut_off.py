@@ -20,6 +20,8 @@ from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import Linked, linked_cluster
 from tests.acceptance.rejoining import SURE, assert_nothing_lost, fill, journal_says
 
+pytestmark = pytest.mark.full
+
 STEPS = ["preflight", "stop", "protect", "wipe", "start", "catch-up", "prove", "disarm"]
 RUNNING = STEPS[STEPS.index("start") :]
 """Steps in or after which the node speaks with its peers."""

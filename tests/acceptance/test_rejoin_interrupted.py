@@ -16,6 +16,8 @@ from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
 from tests.acceptance.rejoining import assert_nothing_lost, assert_whole, files, fill
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def gated(make_cluster: ClusterMaker) -> Iterator[Gated]:

@@ -8,7 +8,7 @@ from raftctl.errors import ExitCode
 from tests.acceptance.etcd_cluster import EtcdCluster, environment, needs_etcd
 from tests.screens import assert_fits, on_terminal
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.full
 
 
 def check(lines, variables, *codes):

@@ -7,8 +7,9 @@ import pytest
 from benchmarks.soak import soak
 from benchmarks.soak_load import MIX
 
+pytestmark = pytest.mark.full
 
-@pytest.mark.exhaustive
+
 def test_a_soak_with_every_kind_of_fault_loses_nothing_and_gets_no_wrong_answer(tmp_path):
     seen = soak(tmp_path, minutes=60, rate=100, every_s=0.5, seed=7, faults_max=8)
     assert (seen.lost, seen.wrong, seen.failures) == ([], [], [])

@@ -15,10 +15,21 @@ from tests.acceptance.cluster import ROOT, Cluster
 from tests.acceptance.ledger import Ledger, value_of
 from tests.acceptance.mounts import has_ended, injected, may_inject
 
-KINDS = ["kill the leader", "kill all", "fdatasync EIO", "killed at pwrite64", "failing start", "full file system"]
+pytestmark = pytest.mark.slow
+
+KINDS = [
+    "kill the leader",
+    "kill all",
+    "fdatasync EIO",
+    "killed at pwrite64",
+    "failing start",
+    "pread64 fails briefly",
+    "full file system",
+    "nearly full file system",
+]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_nothing_acknowledged_is_lost_while_processes_are_killed_and_disks_fail(tmp_path):
     figures = Campaign(tmp_path, seed=20, say=print).run(rounds=len(KINDS), kinds=KINDS)
     assert (figures.lost, figures.altered, figures.failures) == ([], [], [])

@@ -8,10 +8,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing
 from tests.acceptance.mounts import failing_calls
 from tests.acceptance.rejoining import allow, others
+from tests.acceptance.service import with_commands
 from tests.storage.logs import flip
+
+pytestmark = pytest.mark.full
 
 
 def damaged_follower(cluster: Cluster) -> Node:
@@ -30,13 +35,13 @@ def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_nam
     report = cluster.raft_engine("inspect", node.data, "-o", "json", code=14).document
     assert [problem["kind"] for problem in report["problems"]] == ["lost_entries"]
     assert report["next"][-2:] == [
-        "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
+        f"start the process with its engine stopped: raft-engine serve --stopped --config {node.config}",
         f"raftctl rejoin-node {node.node_id}",
     ]
     refused = cluster.raft_engine("serve", "--config", node.config, code=4)
     assert "Traceback" not in refused.stderr
     assert min((node.data / "log").glob("*.seg")).name in refused.stderr
-    assert f"serve --stopped --config node.toml; then: raftctl rejoin-node {node.node_id};" in refused.stderr
+    assert f"serve --stopped --config {node.config}; then: raftctl rejoin-node {node.node_id};" in refused.stderr
     node.start("--stopped")
     assert node.status()["state"] == "shutdown"
     cluster.raftctl("member", "start", str(node.node_id), "--yes", code=10)
@@ -49,6 +54,17 @@ def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_nam
     assert missing(load, node) == []
     assert node.terminate() == 0
     cluster.raft_engine("inspect", node.data)
+
+
+@pytest.mark.full
+def test_doctor_rebuilds_a_service_that_stays_on_damage(cluster: Cluster):
+    node = damaged_follower(cluster)
+    node.start("--exit-on-failure", "--stay-on-damage")
+    assert [node.client.get(path).status_code for path in ("/livez", "/readyz")] == [200, 503]
+    with with_commands(cluster):
+        cluster.raftctl("doctor", "--fix", "--yes", "--confirm", cluster.name, code=None)  # a busy machine may add a warning
+        assert len([*node.data.glob("retired-*")]) == 1
+        cluster.healthy()
 
 
 def wipe_behind_a_barrier(cluster: Cluster, node: Node) -> list[str]:

@@ -22,6 +22,8 @@ from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.mounts import failing_calls, injected, make_larger, make_read_only, small_disk
 from tests.kv.database_files import execute
 
+pytestmark = pytest.mark.full
+
 
 def refused(node: Node, *before: str) -> str:
     """Start a node that must end with 4 and one sentence; return the sentence."""
@@ -80,15 +82,20 @@ def test_a_disk_that_fills_up(make_cluster):
     with small_disk(node.data, "24m"):
         cluster.begin()
         acknowledged = 0
-        while node.put(f"k{acknowledged}", b"x" * 900_000, timeout="30s").status_code == 200:
-            acknowledged += 1
-        message = fatal_error(node)
+
+        def write_more() -> str | None:
+            """A retry may end the failure before it is seen. Further writes then bring it back."""
+            nonlocal acknowledged
+            acknowledged += node.put(f"k{acknowledged}", b"x" * 900_000, timeout="30s").is_success
+            return node.status()["fatal"]
+
+        message = wait_until(write_more, "the node says why it stopped")
         assert re.search(
-            r"failed with (ENOSPC|SQLITE_FULL): .*hint: free space on this disk, then start the node again", message
+            r"failed with (ENOSPC|SQLITE_FULL|SQLITE_IOERR_SHMSIZE): .*hint: free space on this disk, then start the node again",
+            message,
         )
-        assert node.terminate() == 0
         make_larger(node.data, "80m")
-        node.start()
+        wait_until(lambda: node.put("again", b"1").is_success, "the node returns by itself")
         assert all(node.read(f"k{number}") for number in range(acknowledged))
         assert acknowledged > 0
         cluster.end()
@@ -111,8 +118,7 @@ def test_a_disk_that_fails_at_the_start(call, make_cluster):
     assert "check the kernel log, replace the disk, then rejoin the node" in message
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.essential
+@pytest.mark.slow
 @pytest.mark.parametrize(("error", "advice"), [("EIO", "check the kernel log"), ("ENOSPC", "free space on this disk")])
 def test_a_sync_that_fails_is_final_and_what_was_acknowledged_is_there_again(error, advice, make_cluster):
     node = alone(make_cluster)
@@ -195,12 +201,12 @@ def test_a_directory_of_another_user(make_cluster):
 def test_a_file_and_a_link_to_nowhere_in_place_of_the_directory(make_cluster):
     node = make_cluster(1)[1]
     node.data.write_text("")
-    assert refused(node) == f"the data directory is not a directory ({node.data}); hint: correct data_dir"
+    assert refused(node) == f"the data directory is not a directory ({node.data}); hint: correct its path"
     node.data.unlink()
     node.data.symlink_to("absent")
     message = refused(node)
     assert message.startswith("opening the data directory failed with ENOENT: ")
-    assert "check data_dir, links and mounts" in message
+    assert "links and mounts" in message
 
 
 # -- later formats ---------------------------------------------------------------------------------

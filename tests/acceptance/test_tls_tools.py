@@ -15,6 +15,8 @@ from tests.acceptance.conftest import ClusterMaker
 from tests.certificates import DAY, Authority
 from tests.ports import free_sandbox_port
 
+pytestmark = pytest.mark.full
+
 FILES = {"cert": "node-1.crt", "key": "node-1.key", "ca": "ca.crt"}
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from tests.acceptance.cluster import Cluster, Json, Load, missing, wait_until
 
+pytestmark = pytest.mark.slow
+
 SEEN = {"wait": "30s"}
 """How long an effect may take to be seen: a disk may be slow."""
 LEADER_ONLY = [("heartbeat", {}), ("transfer-leader", {"to": 1}), ("allow-next-revert", {"to": 1})]
@@ -224,6 +226,7 @@ def test_status_needs_no_leader_and_shows_the_missing_as_errors(lonely):
 # -- in the middle of things -----------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_every_trigger_under_load_loses_no_acknowledged_write(cluster: Cluster):
     with Load(cluster, "load/") as load:
         for _ in range(2):
@@ -241,6 +244,7 @@ def test_every_trigger_under_load_loses_no_acknowledged_write(cluster: Cluster):
     assert [missing(load, node) for node in cluster] == [[], [], []]
 
 
+@pytest.mark.full
 def test_a_transfer_to_a_dead_target_is_given_up_and_the_leader_serves_again(cluster: Cluster):
     leader = cluster.leader()
     target = cluster.followers()[0]

@@ -5,6 +5,7 @@ on working.
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,8 @@ from tests.acceptance.cluster import ROOT, Load, missing
 from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.releases import RELEASED, old_raftctl, source_of
 from tests.acceptance.tls_files import Files
+
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import asyncio, sys
@@ -126,3 +129,26 @@ def test_an_old_program_goes_on_with_its_data(make_cluster, released: Path, tmp_
         assert done.returncode == 0, done.stderr
         totals.append(done.stdout.split())
     assert totals == [["5"], ["10"], ["15"]]
+
+
+@pytest.mark.parametrize("released", [list(RELEASED)[-1]], indirect=True)
+def test_the_main_commands_work_on_nodes_of_the_last_release(make_cluster, released: Path):
+    cluster = make_cluster()
+    for node in cluster:
+        node.source = released
+    cluster.begin()
+    leader, confirmed = cluster.leader(), ("--yes", "--confirm", cluster.name, "-o", "json")
+    with Load(cluster, "load/") as load:
+        load.more(50)
+        cluster.raftctl("trigger", "elect", "--force", *confirmed)
+        assert cluster.leader() is not leader
+        for node in cluster:  # a node purges only what it has applied
+            wait_until_caught_up(cluster, node)
+        cluster.raftctl("purge-log", "--upto", "40", "--snapshot", "--all", *confirmed)
+        assert [node.status()["purged"]["index"] for node in cluster] == [40, 40, 40]
+        leader.terminate()
+        shutil.rmtree(leader.data)
+        leader.source = ROOT
+        leader.start()
+        cluster.raftctl("rejoin-node", str(leader.node_id), *confirmed)
+    assert [missing(load, node) for node in cluster] == [[], [], []]

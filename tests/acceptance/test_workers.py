@@ -30,6 +30,8 @@ from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, Clu
 from tests.acceptance.peer_links import EncryptedLinks, Linked
 from tests.ports import free_ports
 
+pytestmark = pytest.mark.full
+
 SERVED = ("--state-machine", "Shared")
 APP = "tests.acceptance.workers"
 KINDS = ("gunicorn", "preload", "uvicorn", "pool", "script")

@@ -1,0 +1,63 @@
+"""What must hold after every event. Each check returns the problems that it finds."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.programs import Failure
+from tests.rehearsal.services import Service
+
+SHOWN_MAX: Final = 5
+"""Problems of one check."""
+
+
+def no_write_is_missing(cluster: Cluster) -> list[str]:
+    """Read all data of one node. The digests extend the result to the other nodes."""
+    return cluster.clients.judge_node(cluster.hosts[max(cluster.hosts)].address)
+
+
+def digests_are_equal(cluster: Cluster) -> list[str]:
+    nodes = cluster.operator.data("raftctl verify digest")["nodes"]
+    digests = {node["node"]: node["digest"] for node in nodes if node["digest"]}
+    are_equal = digests.keys() == cluster.hosts.keys() and len(set(digests.values())) == 1
+    return [] if are_equal else [f"not all nodes have the same digest: {nodes}"]
+
+
+def doctor_finds_no_problem(cluster: Cluster) -> list[str]:
+    findings = cluster.operator.data("raftctl doctor")["findings"]
+    return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if one["severity"] != "info"]
+
+
+def clients_got_right_answers(cluster: Cluster) -> list[str]:
+    return cluster.clients.problems
+
+
+def no_service_has_exited(cluster: Cluster) -> list[str]:
+    before, cluster.services = cluster.services, {node: Service.on(host) for node, host in cluster.hosts.items()}
+    problems = {node: service.problem(before.get(node)) for node, service in cluster.services.items()}
+    return [f"the service of node {node} {problem}" for node, problem in problems.items() if problem]
+
+
+CHECKS: Final = (
+    no_write_is_missing,
+    digests_are_equal,
+    doctor_finds_no_problem,
+    # These come last, so that they also notice harm that the other checks did.
+    clients_got_right_answers,
+    no_service_has_exited,
+)
+
+
+def problems_of(cluster: Cluster) -> list[str]:
+    """Run every check, even after one has failed."""
+    problems = []
+    for check in CHECKS:
+        try:
+            found = check(cluster)
+        except Failure as failure:
+            found = [str(failure)]
+        problems += found[:SHOWN_MAX]
+        if len(found) > SHOWN_MAX:
+            problems.append(f"and {len(found) - SHOWN_MAX:,} more of that kind")
+    return problems

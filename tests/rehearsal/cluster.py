@@ -1,0 +1,81 @@
+"""The deployed cluster with its operator and its clients, which is all that an event or a check needs."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+import httpx
+
+from tests.rehearsal.clients import Clients
+from tests.rehearsal.hosts import Host
+from tests.rehearsal.programs import Failure, require, wait_until
+from tests.rehearsal.services import Service
+from tests.rehearsal.shell import Shell
+from tests.rehearsal.store import Store
+
+
+class Cluster:
+    def __init__(self, operator: Shell, hosts: dict[int, Host]) -> None:
+        self.operator = operator
+        self.hosts = hosts
+        self.services = {node: Service.on(host) for node, host in hosts.items()}
+        """The services that must keep running, as they were at the last check."""
+        self._addresses = [host.address for host in hosts.values()]
+        self.clients = Clients(lambda: Store(self._connect(), self._addresses))
+
+    def expect_restart(self, *nodes: int) -> None:
+        """Announce that the present event starts the services of these nodes anew."""
+        for node in nodes:
+            del self.services[node]
+
+    def excuse_exits(self, node: int) -> int:
+        """Accept that the present event has made a service exit, and return how often."""
+        before, self.services[node] = self.services[node], Service.on(self.hosts[node])
+        return self.services[node].restarts - before.restarts
+
+    def replace_host(self, old: int, new: int, host: Host) -> None:
+        """Put a node in the place of another one, for the clients too."""
+        self._addresses[self._addresses.index(self.hosts.pop(old).address)] = host.address
+        self.hosts[new] = host
+
+    def wait_until_healthy(self) -> None:
+        self.operator.type("raftctl health --wait --timeout 4m")
+
+    def get(self, node: int, path: str, **headers: str) -> httpx.Response:
+        try:
+            with self._connect() as http:
+                return http.get(f"https://{self.hosts[node].address}:9101{path}", headers=headers)
+        except httpx.HTTPError as error:
+            raise Failure(f"node {node} does not answer {path}: {error!r}") from error
+
+    def status(self, node: int) -> Any:
+        """Return a node's own status, so that raftctl is not the witness of its own success."""
+        reply = self.get(node, "/v1/status")
+        require(reply.is_success, f"node {node} does not report its status: {reply.text}")
+        return reply.json()
+
+    def cluster_id(self) -> str:
+        return self.status(min(self.hosts))["cluster_id"]
+
+    def alarms(self, node: int) -> set[str]:
+        return {alarm["code"] for alarm in self.status(node)["alarms"]}
+
+    def leadership(self) -> tuple[int, int]:
+        """Return the latest term that has a leader, and that leader."""
+
+        def known() -> list[tuple[int, int]]:
+            return [(status["term"], status["leader"]) for status in map(self.status, self.hosts) if status["leader"]]
+
+        return max(wait_until(known, "a node knows a leader"))
+
+    def has_led(self, node: int, term: int) -> bool:
+        """Return whether a node won a term. On a busy machine, another election may already have followed."""
+        return self.leadership() == (term, node) or f"node {node} leads term {term}\n" in self.hosts[node].journal()
+
+    def _connect(self) -> httpx.Client:
+        return httpx.Client(
+            verify=ssl.create_default_context(cafile=self.operator.home / "certs/ca.crt"),
+            headers={"Authorization": f"Bearer {(self.operator.home / 'shop.token').read_text().strip()}"},
+            trust_env=False,
+        )

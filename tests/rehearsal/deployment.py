@@ -1,0 +1,87 @@
+"""Deploys the cluster: with the two commands of the README, or as the manual of the last release did."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from tests.acceptance.pages import calm
+from tests.rehearsal.hosts import Host
+from tests.rehearsal.shell import Shell
+from tests.rehearsal.wheels import RELEASED_WHEELS, ROOT, WHEELS
+from tests.samples import commands
+
+NAME: Final = "orders-prod"
+APPLY: Final = "raftctl cluster apply --yes"
+CREATE_TOKEN: Final = "raftctl token create write shop"
+RELEASED_MANUAL: Final = """
+sudo /usr/bin/python3 -m venv /opt/raft
+sudo /opt/raft/bin/pip install --quiet --no-index --find-links wheels raftctl
+sudo useradd --system raft
+sudo ln -s /opt/raft/bin/raftctl /opt/raft/bin/raft-engine /usr/local/bin/
+sudo cp /opt/raft/share/raftctl/deploy/systemd/* /etc/systemd/system/
+sudo install -D -o raft -m 600 -t /etc/raft orders-*/*
+sudo ln -s /var/lib/raft /etc/raft/data
+sudo sed -i 's|^data_dir *=.*|data_dir = "/var/lib/raft"|' /etc/raft/node.toml
+sudo systemctl enable --now raft-engine
+"""
+"""The line with sed follows the changelog: behind a link, a busy node of 0.4.0 exits within about a minute."""
+
+
+def documented() -> tuple[str, str]:
+    """Return the README's two commands, as a script types them for the rehearsal's cluster."""
+    lines = commands((ROOT / "README.md").read_text("utf-8"))
+    create, apply = (line.replace("orders", NAME) for line in lines if line.startswith("raftctl cluster "))
+    return create, f"{apply} --yes"
+
+
+def install_raftctl(operator: Shell, wheels: Path) -> None:
+    """Give the operator the directory `wheels`, and the raftctl that is in it."""
+    shutil.rmtree(operator.home / "wheels", ignore_errors=True)
+    shutil.copytree(wheels, operator.home / "wheels")
+    operator.type_in_linux("python3 -m venv .local && .local/bin/pip install -qU --no-index --find-links wheels raftctl")
+
+
+def accept_host_key(operator: Shell, host: Host) -> None:
+    operator.type(f"ssh-keyscan {host.address} >>.ssh/known_hosts")
+
+
+def deploy(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+    """Form the cluster `NAME`, and return how many seconds that took. The clients' token is in `shop.token`."""
+    install_raftctl(operator, WHEELS)
+    began = time.monotonic()
+    create, apply = documented()
+    operator.type(create)
+    operator.type(CREATE_TOKEN)
+    _prepare(operator, hosts, is_calm=is_calm)
+    operator.type(apply)
+    return time.monotonic() - began
+
+
+def deploy_last_release(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+    """Do the same with the last release, by the commands of its manual."""
+
+    def set_up(node: int) -> None:
+        operator.type(f"scp -r wheels {NAME}-{node} {hosts[node].address}:")
+        for line in RELEASED_MANUAL.strip().splitlines():
+            operator.type_on(hosts[node], line)
+
+    install_raftctl(operator, RELEASED_WHEELS)
+    began = time.monotonic()
+    operator.type_in_linux(documented()[0])
+    operator.type_in_linux(CREATE_TOKEN)
+    _prepare(operator, hosts, is_calm=is_calm)
+    with ThreadPoolExecutor() as terminals:
+        list(terminals.map(set_up, hosts))
+    operator.type_in_linux("raftctl init")
+    return time.monotonic() - began
+
+
+def _prepare(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> None:
+    for node, host in hosts.items():
+        accept_host_key(operator, host)
+        if is_calm:
+            calm(operator.home / f"{NAME}-{node}/node.toml")

@@ -1,0 +1,39 @@
+"""The events of the rehearsal, in their order.
+
+An event is a function that takes the `Cluster`, and returns a few words on what it saw. It must also work as the
+first event. It checks only its own effect, because checks.py runs after every event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.events import copies, credentials, disks, machines, rejoins, timers, triggers
+
+UPGRADE: Final = "upgrade"
+"""This event begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
+EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
+    "heartbeat": triggers.heartbeat,
+    "transfer-leader": triggers.transfer_leader,
+    "elect": triggers.elect,
+    "snapshot": triggers.snapshot,
+    "purge-log": triggers.purge_log,
+    "allow-next-revert": triggers.allow_next_revert,
+    "rejoin-healthy": rejoins.healthy_node,
+    "rejoin-lost-disk": rejoins.lost_disk,
+    "rejoin-damaged": rejoins.damaged_log,
+    "digest": copies.digest,
+    "backup": copies.backup,
+    "backup-timer": timers.backups,
+    "repair-timer": timers.repairs,
+    "revoke": credentials.revoke,
+    "renew": credentials.renew,
+    "reboot": machines.reboot,
+    "disk-hangs": disks.hangs,
+    "disk-fills": disks.fills,
+    "replace": machines.replace,
+    "restore": copies.restore,
+    UPGRADE: machines.upgrade,
+}

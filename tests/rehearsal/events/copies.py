@@ -1,0 +1,40 @@
+"""The events that read or restore all data."""
+
+from __future__ import annotations
+
+from tests.rehearsal.checks import digests_are_equal
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.hosts import Host
+from tests.rehearsal.programs import require
+
+
+def digest(cluster: Cluster) -> str:
+    problems = digests_are_equal(cluster)
+    require(not problems, "\n".join(problems))
+    return "equal on all nodes"
+
+
+def backup(cluster: Cluster) -> str:
+    acknowledged = set(cluster.clients.ledger.keys)
+    directory = cluster.operator.type("mktemp --directory").strip()
+    cluster.operator.type(f"raftctl backup save {directory}/ --keep 7 --keep-within 14d")
+    cluster.operator.type(f"raftctl backup verify {directory}/*.raftbackup")
+    cluster.operator.type(f"raftctl backup list {directory}/*.raftbackup -o name >backup-keys")
+    saved = set((cluster.operator.home / "backup-keys").read_text().splitlines())
+    require(acknowledged <= saved, f"the backup lacks {len(acknowledged - saved):,} acknowledged keys")
+    return f"{len(saved):,} keys, verified"
+
+
+def restore(cluster: Cluster) -> str:
+    """All machines lose their volumes. The clients rest from the backup on, so every write must come back."""
+    old = cluster.cluster_id()
+    members = " ".join(f"--member https://{host.address}:9101" for host in cluster.hosts.values())
+    cluster.expect_restart(*cluster.hosts)
+    with cluster.clients.resting():
+        cluster.operator.type("raftctl backup save last.raftbackup")
+        for step in (Host.power_off, Host.replace_volume, Host.boot):
+            for host in cluster.hosts.values():
+                step(host)
+        cluster.operator.type(f"raftctl backup restore last.raftbackup {members} --yes")
+    require(cluster.cluster_id() != old, "the cluster has kept its id without its disks")
+    return "the clients rested"

@@ -1,0 +1,71 @@
+"""The events in which one and the same command rebuilds a node, whatever its state."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import NAME
+from tests.rehearsal.hosts import DATA
+from tests.rehearsal.programs import require
+from tests.rehearsal.store import PREFIX
+
+NODE: Final = 3
+REJOIN: Final = f"raftctl rejoin-node {NODE} --yes --confirm {NAME}"
+
+
+def healthy_node(cluster: Cluster) -> str:
+    """Rebuild a node that has no fault."""
+    before = cluster.status(NODE)
+    cluster.expect_restart(NODE)  # by the driver ssh
+    cluster.operator.type(REJOIN)
+    require(cluster.status(NODE)["incarnation"] == before["incarnation"], f"node {NODE} did not keep its incarnation")
+    remove_retired_data(cluster, NODE)
+    return f"rebuilt a {before['state']}"
+
+
+def lost_disk(cluster: Cluster) -> str:
+    """A machine dies, and boots with a new volume."""
+    host, before = cluster.hosts[NODE], cluster.status(NODE)
+    cluster.expect_restart(NODE)
+    host.power_off()
+    host.replace_volume()
+    host.boot()
+    cluster.operator.type(REJOIN)
+    after = cluster.status(NODE)
+    require(after["incarnation"] != before["incarnation"], f"node {NODE} has kept its incarnation without its disk")
+    require(after["membership"]["configs"] == before["membership"]["configs"], f"the voters changed: {after['membership']}")
+    return f"rebuilt a {before['state']}"
+
+
+def damaged_log(cluster: Cluster) -> str:
+    damage_log(cluster, NODE)
+    cluster.operator.type(REJOIN)
+    remove_retired_data(cluster, NODE)
+    return "rebuilt through its unit"
+
+
+def damage_log(cluster: Cluster, node: int) -> None:
+    """Change an acknowledged entry in each segment while the service is stopped, so that its next start fails."""
+    host = cluster.hosts[node]
+    cluster.expect_restart(node)
+    host.run("systemctl", "stop", "raft-engine")
+    for segment in host.path(DATA).glob("log/*.seg"):
+        with segment.open("r+b") as file:
+            if (position := file.read().find(PREFIX.encode())) >= 0:
+                file.seek(position)
+                file.write(b"damaged!")
+    host.run("systemctl", "start", "raft-engine")
+    require("cannot_start" in cluster.alarms(node), f"node {node} does not report its damaged log")
+
+
+def remove_retired_data(cluster: Cluster, node: int) -> None:
+    """Remove the old data of a rebuilt node, as `doctor` advises."""
+    data = cluster.hosts[node].path(DATA)
+    require(any(data.glob("retired-*")), f"node {node} has no retired data, so it was not wiped")
+    for finding in cluster.operator.data("raftctl doctor")["findings"]:
+        if finding["rule"] == "retired":
+            for command in finding["fix_commands"]:
+                cluster.operator.type(f"{shlex.join(command)} --yes --confirm {NAME}")
+    require(not any(data.glob("retired-*")), "the advice of doctor did not remove the retired data")

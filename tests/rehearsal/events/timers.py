@@ -1,0 +1,34 @@
+"""The events of the two timers. Both stay enabled, so the later events show that they do no harm."""
+
+from __future__ import annotations
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.events.rejoins import damage_log, remove_retired_data
+from tests.rehearsal.hosts import Host
+from tests.rehearsal.programs import require
+
+
+def backups(cluster: Cluster) -> str:
+    host = cluster.hosts[1]
+    cluster.operator.type(f"{APPLY} --backups-on 1")
+    _run_now(cluster, host, "raft-backup")
+    host.run("sh", "-c", "raftctl backup verify $(ls -t /var/lib/raft-backup/*.raftbackup | head -1)")
+    return "saved and verified"
+
+
+def repairs(cluster: Cluster) -> str:
+    cluster.operator.type(f"{APPLY} --repairs-on 1")
+    _run_now(cluster, cluster.hosts[1], f"raft-doctor-fix@{NAME}")
+    damage_log(cluster, 2)
+    _run_now(cluster, cluster.hosts[1], f"raft-doctor-fix@{NAME}")
+    remove_retired_data(cluster, 2)
+    return "rebuilt a damaged node"
+
+
+def _run_now(cluster: Cluster, host: Host, unit: str) -> None:
+    """Start the unit that a timer triggers, and wait for its success."""
+    require(host.run("systemctl", "is-enabled", f"{unit}.timer") == "enabled\n", f"{unit}.timer would not survive a reboot")
+    host.run("systemctl", "is-active", f"{unit}.timer")
+    service = host.run("systemctl", "show", "--value", "--property=Triggers", f"{unit}.timer").strip()
+    cluster.operator.type_on(host, f"sudo systemctl start {service}")

@@ -1,0 +1,84 @@
+"""The events of the six triggers."""
+
+from __future__ import annotations
+
+import shutil
+from typing import Final
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import NAME
+from tests.rehearsal.hosts import DATA
+from tests.rehearsal.programs import require
+
+ELECTIONS: Final = 20
+
+
+def heartbeat(cluster: Cluster) -> str:
+    result = cluster.operator.data("raftctl trigger heartbeat")
+    answered = set(result["effective"]["acked_by"])
+    require(answered | {result["node"]} == set(cluster.hosts), f"only these nodes answered the heartbeat: {answered}")
+    return "every follower answered"
+
+
+def transfer_leader(cluster: Cluster) -> str:
+    target = _a_follower(cluster)
+    term = cluster.operator.data(f"raftctl trigger transfer-leader --to {target} --yes")["term"]
+    require(cluster.has_led(target, term), f"node {target} did not take over in term {term}")
+    return f"node {target} took over"
+
+
+def elect(cluster: Cluster) -> str:
+    for number in range(1, ELECTIONS + 1):
+        old_term, _ = cluster.leadership()
+        result = cluster.operator.data(f"raftctl trigger elect --force --yes --confirm {NAME}")
+        require(
+            result["changed"] and result["term"] > old_term and cluster.has_led(result["node"], result["term"]),
+            f"in election {number}, node {result['node']} won no term after {old_term}: {result}",
+        )
+        cluster.clients.wait_for_progress()
+    return f"won {number} of {ELECTIONS}"
+
+
+def snapshot(cluster: Cluster) -> str:
+    applied = min(_indexes(cluster, "applied"))
+    cluster.operator.type("raftctl trigger snapshot --all")
+    ends = _indexes(cluster, "snapshot")
+    require(min(ends) >= applied, f"the snapshots end at {ends}, before entry {applied}")
+    return f"up to entry {min(ends):,}"
+
+
+def purge_log(cluster: Cluster) -> str:
+    upto, before = min(_indexes(cluster, "applied")), _megabytes(cluster)
+    cluster.operator.type(f"raftctl purge-log --upto {upto} --snapshot --all --yes")
+    purged, after = _indexes(cluster, "purged"), _megabytes(cluster)
+    require(min(purged) >= upto, f"the logs are purged up to {purged}, and not up to {upto}")
+    require(all(after[node] < before[node] for node in before), f"a directory did not shrink: from {before} to {after} MB")
+    return f"{max(before.values())} MB became {max(after.values())} MB"
+
+
+def allow_next_revert(cluster: Cluster) -> str:
+    """Stop a follower, allow it to revert, and start it empty."""
+    node = _a_follower(cluster)
+    host = cluster.hosts[node]
+    cluster.expect_restart(node)
+    cluster.operator.type_on(host, "sudo systemctl stop raft-engine")
+    cluster.operator.type(f"raftctl trigger allow-next-revert --to {node} --yes --confirm {NAME}")
+    cluster.operator.type_on(host, f"sudo find {DATA} -mindepth 1 -delete")
+    cluster.operator.type_on(host, "sudo systemctl start raft-engine")
+    cluster.wait_until_healthy()
+    return f"emptied node {node} is back"
+
+
+def _a_follower(cluster: Cluster) -> int:
+    _, leader = cluster.leadership()
+    return min(cluster.hosts.keys() - {leader})
+
+
+def _indexes(cluster: Cluster, field: str) -> list[int]:
+    log_ids = [cluster.status(node)[field] for node in cluster.hosts]
+    return [log_id["index"] if log_id else 0 for log_id in log_ids]
+
+
+def _megabytes(cluster: Cluster) -> dict[int, int]:
+    """Return the used space of each volume. Unlike `du`, this counts deleted files that are still open."""
+    return {node: shutil.disk_usage(host.path(DATA)).used // 10**6 for node, host in cluster.hosts.items()}

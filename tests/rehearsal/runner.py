@@ -1,0 +1,79 @@
+"""Boots the hosts, has the cluster deployed, runs the events with their checks, and prints the table.
+
+The rehearsal boots four Debian 12 hosts in namespaces, each with systemd, sshd and an ext4 volume. On
+one of them, a user with sudo deploys a wheel to the other three, with the README's commands and without
+the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB of data. Three clients
+write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
+timers, a revocation, a renewal, reboots, a disk that hangs, a disk that fills, and a replaced machine.
+The clients rest during a restore. A second cluster begins on the last release, and is adopted and
+upgraded.
+
+A table shows the longest pause of each event, which is the longest time that a write took with its
+retries. The pauses are not asserted. `build/rehearsal/` keeps the commands, their output and the
+journals. To add an event, write a function in `tests/rehearsal/events/` and list it in `EVENTS`.
+"""
+
+# ruff: noqa: T201 (this is a command, and printing is what it does)
+
+from __future__ import annotations
+
+import shutil
+import time
+from typing import Final
+
+from tests.rehearsal.checks import problems_of
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import NAME, deploy, deploy_last_release
+from tests.rehearsal.events import EVENTS, UPGRADE
+from tests.rehearsal.hosts import Host, create_network
+from tests.rehearsal.programs import Failure, require
+from tests.rehearsal.shell import Shell
+from tests.rehearsal.wheels import ROOT
+
+LOGS: Final = ROOT / "build/rehearsal"
+ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>7}  {}"
+
+
+def rehearse(events: list[str], *, megabytes: int, is_calm: bool) -> None:
+    """Stop at the first event that fails, because the later ones need a healthy cluster."""
+    logs, form = (LOGS / UPGRADE, deploy_last_release) if events[0] == UPGRADE else (LOGS, deploy)
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    print(f"Booting the hosts. Commands and journals are kept in {logs.relative_to(ROOT)}/.")
+    create_network()
+    operator = Shell(Host("desk", 100), logs / "operator.log")
+    hosts = {node: Host(f"n{node}", node) for node in (1, 2, 3)}
+    try:
+        print(f"Deploying {NAME} with {'long' if is_calm else 'default'} election timeouts.")
+        print(f"The deployment took {form(operator, hosts, is_calm=is_calm):.0f} s.")
+        print(f"Writing {megabytes} MB to {hosts[1].run('raft-engine', '--version').strip()}.")
+        cluster = Cluster(operator, hosts)
+        clients = cluster.clients
+        clients.fill(megabytes)
+        clients.start()
+        print("\n" + ROW.format("event", "time", "writes", "longest pause", "terms", "result"))
+        for name in events:
+            _run_event(cluster, name)
+        print(f"\nPassed, with {len(clients.write_times_s):,} writes and {sum(clients.reads):,} reads by the clients.")
+    finally:
+        for host in filter(Host.is_on, hosts.values()):
+            (logs / f"{host.name}.log").write_text(host.journal(), "utf-8")
+
+
+def _run_event(cluster: Cluster, name: str) -> None:
+    clients = cluster.clients
+    clients.wait_for_progress()
+    began, first_write = time.monotonic(), len(clients.write_times_s)
+    problems, result, terms = [], "", ""
+    try:
+        first_id, (first_term, _) = cluster.cluster_id(), cluster.leadership()
+        result = EVENTS[name](cluster)
+        clients.wait_for_progress()
+        terms = f"+{cluster.leadership()[0] - first_term}" if cluster.cluster_id() == first_id else "new"
+    except Failure as failure:
+        problems.append(str(failure))
+    took_s, times_s = time.monotonic() - began, clients.write_times_s[first_write:]
+    problems += problems_of(cluster)
+    pause = f"{max(times_s, default=took_s):.2f} s"
+    print(ROW.format(name, f"{took_s:.1f} s", len(times_s), pause, terms, "FAILED" if problems else result))
+    require(not problems, "\n- ".join([f"the event {name} failed:", *map(str.strip, problems)]))

@@ -1,0 +1,51 @@
+"""The shell of the operator, a user without root who reaches the nodes with ssh and has sudo."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from tests.rehearsal.hosts import Host
+from tests.rehearsal.programs import require
+
+AS_OPERATOR: Final = ("setpriv", "--reuid=op", "--regid=op", "--init-groups", "--reset-env", "env", "LANG=C.UTF-8")
+LAPTOP: Final = Path(__file__).parents[1] / "laptop"
+
+
+class Shell:
+    """Types each command once, without a terminal. An unexpected exit code fails the rehearsal."""
+
+    def __init__(self, computer: Host, transcript: Path) -> None:
+        self._computer = computer
+        self._transcript = transcript
+        self.home = computer.path(self.type("pwd").strip())
+        shutil.copytree(LAPTOP, computer.path("/opt/laptop"))
+
+    def type(self, line: str, code: int = 0) -> str:
+        """Return the output of a command on the operator's computer, whose Python lacks what only Linux has."""
+        return self._run(line, code, "PYTHONPATH=/opt/laptop")
+
+    def type_in_linux(self, line: str) -> str:
+        return self._run(line, 0)
+
+    def _run(self, line: str, code: int, *variables: str) -> str:
+        self._record(f"{time.strftime('%T', time.gmtime())} $ {line}\n")
+        ran = self._computer.attempt(*AS_OPERATOR, *variables, "bash", "--login", "-c", f"cd && {line}")
+        self._record(ran.stdout + ran.stderr)
+        require(ran.returncode == code, f"{line} exited with {ran.returncode}:\n{ran.stdout}{ran.stderr}")
+        return ran.stdout
+
+    def type_on(self, host: Host, line: str) -> str:
+        return self.type(f"ssh {host.address} {shlex.quote(line)}")
+
+    def data(self, line: str) -> Any:
+        """Return the field `data` of raftctl's result."""
+        return json.loads(self.type(f"{line} -o json"))["data"]
+
+    def _record(self, text: str) -> None:
+        with self._transcript.open("a", encoding="utf-8") as transcript:
+            transcript.write(text)

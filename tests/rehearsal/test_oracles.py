@@ -1,0 +1,127 @@
+"""Do the oracles of the rehearsal notice each fault, and accept what is allowed?"""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import httpx
+import msgspec
+import pytest
+
+from tests.rehearsal import checks
+from tests.rehearsal.clients import Clients
+from tests.rehearsal.ledger import Ledger
+from tests.rehearsal.programs import Failure
+from tests.rehearsal.services import Service
+from tests.rehearsal.store import Store
+
+
+@pytest.fixture
+def ledger():
+    ledger = Ledger()
+    for value in (b"old", b"acknowledged"):
+        ledger.sending("a", value)
+        ledger.acknowledged("a")
+    ledger.sending("a", b"in doubt")
+    ledger.sending("b", b"in doubt")
+    return ledger
+
+
+def store_with(answer):
+    return Store(httpx.Client(transport=httpx.MockTransport(answer), trust_env=False), ["n1", "n2", "n3"])
+
+
+def cluster_that_reports(**data):
+    return SimpleNamespace(hosts=dict.fromkeys((1, 2, 3)), operator=SimpleNamespace(data=lambda _line: data))
+
+
+@pytest.mark.parametrize("copy", [{"a": b"acknowledged"}, {"a": b"in doubt", "b": b"in doubt"}])
+def test_a_write_in_doubt_may_be_there_or_not(ledger, copy):
+    assert ledger.judge_copy(copy.items) == []
+    assert ledger.judge_read("b", lambda: copy.get("b")) == []
+
+
+@pytest.mark.parametrize(("copy", "word"), [({}, "missing"), ({"a": b"old"}, "stale"), ({"a": b"other"}, "no client wrote")])
+def test_a_wrong_value_is_noticed(ledger, copy, word):
+    (problem,) = ledger.judge_copy(copy.items)
+    assert word in problem
+    assert ledger.judge_read("a", lambda: copy.get("a")) == [problem]
+
+
+def test_a_key_that_no_client_wrote_is_noticed(ledger):
+    assert len(ledger.judge_copy({"a": b"acknowledged", "c": b""}.items)) == 1
+
+
+@pytest.mark.parametrize(
+    "judge",
+    [lambda ledger, read: ledger.judge_read("a", read), lambda ledger, read: ledger.judge_copy(lambda: [("a", read())])],
+)
+def test_a_read_need_only_see_what_was_acknowledged_before_it_began(ledger, judge):
+    def read():
+        ledger.acknowledged("a")
+        return b"acknowledged"
+
+    assert judge(ledger, read) == []
+    assert judge(ledger, read) != []
+
+
+def test_a_write_is_repeated_with_one_idempotency_key():
+    requests, statuses = [], [421, 504, 200]
+
+    def answer(request):
+        requests.append(request)
+        return httpx.Response(statuses.pop(0))
+
+    store_with(answer).write({"a": b"1"})
+    assert [request.url.host for request in requests] == ["n1", "n2", "n3"]
+    assert len({request.headers["Idempotency-Key"] for request in requests}) == 1
+
+
+def test_a_node_that_stores_nothing_is_noticed():
+    empty = msgspec.msgpack.encode({"rows": [], "next": None})
+    clients = Clients(lambda: store_with(lambda _request: httpx.Response(200, content=empty)))
+    clients.fill(1)
+    assert len(clients.judge_node("n2")) == len(clients.ledger.keys) > 0
+
+
+def test_an_internal_error_is_a_problem_and_is_not_retried():
+    clients = Clients(lambda: store_with(lambda request: httpx.Response(200 if request.method == "POST" else 500)))
+    clients.fill(1)
+    clients.start()
+    clients.wait_for_progress()
+    assert "status 500" in clients.problems[0]
+
+
+@pytest.mark.parametrize(
+    ("now", "is_fine", "is_fine_if_asked_for"),
+    [
+        (Service("running", "first", 0), True, True),
+        (Service("running", "second", 0), False, True),
+        (Service("running", "second", 1), False, False),
+        (Service("auto-restart", "first", 0), False, False),
+        (Service("dead", "", 0), False, False),
+    ],
+)
+def test_a_service_may_start_anew_only_on_request(now, is_fine, is_fine_if_asked_for):
+    assert (now.problem(Service("running", "first", 0)) is None) == is_fine
+    assert (now.problem(None) is None) == is_fine_if_asked_for
+
+
+@pytest.mark.parametrize(("digests", "count"), [("aaa", 0), ("aab", 1), ("aa", 1), ([None] * 3, 1)])
+def test_every_node_needs_the_same_digest(digests, count):
+    nodes = [{"node": node, "digest": digest} for node, digest in enumerate(digests, 1)]
+    assert len(checks.digests_are_equal(cluster_that_reports(nodes=nodes))) == count
+
+
+@pytest.mark.parametrize(("severity", "count"), [("info", 0), ("warning", 1)])
+def test_only_information_from_doctor_is_no_problem(severity, count):
+    cluster = cluster_that_reports(findings=[{"rule": "disk", "severity": severity, "evidence": "full"}])
+    assert len(checks.doctor_finds_no_problem(cluster)) == count
+
+
+def test_a_check_that_cannot_run_is_a_problem_and_hides_no_other(monkeypatch):
+    def broken(_cluster):
+        raise Failure("no answer")
+
+    monkeypatch.setattr(checks, "CHECKS", (broken, lambda _cluster: ["restarted"]))
+    assert checks.problems_of(None) == ["no answer", "restarted"]

@@ -1,0 +1,29 @@
+"""Does the rehearsal refuse what cannot work, and does the manual still have the commands that it types?"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.rehearsal import deployment, sandbox
+from tests.rehearsal.__main__ import parse
+from tests.rehearsal.programs import Failure
+
+
+@pytest.mark.parametrize("arguments", [["elekt"], ["--package", "absent.whl"], ["--megabytes", "0"]])
+def test_wrong_arguments_are_refused(arguments):
+    with pytest.raises(SystemExit, match="2"):
+        parse(arguments)
+
+
+@pytest.mark.parametrize(("user", "reason"), [(1000, "only root"), (0, "need namespaces")])
+def test_a_machine_that_cannot_boot_hosts_says_why(monkeypatch, user, reason):
+    monkeypatch.setattr("os.geteuid", lambda: user)
+    monkeypatch.setattr(sandbox, "CONFINED", ("false",))
+    with pytest.raises(Failure, match=reason), sandbox.prepared():
+        pass
+
+
+def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():
+    create, apply = deployment.documented()
+    assert create.split()[3:] == [deployment.NAME, "10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    assert "--package wheels" in apply

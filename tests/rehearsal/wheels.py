@@ -1,0 +1,48 @@
+"""Collects the wheels that the operator installs on the hosts, which reach no package index."""
+
+# ruff: noqa: T201 (this is a command, and printing is what it does)
+
+from __future__ import annotations
+
+import platform
+import sys
+from pathlib import Path
+from typing import Final
+
+from tests.acceptance.releases import RELEASED
+from tests.rehearsal.programs import run
+from tests.rehearsal.sandbox import CONFINED, SCRATCH
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+WHEELS: Final = SCRATCH / "wheels"
+RELEASED_WHEELS: Final = SCRATCH / "released-wheels"
+PIP: Final = (*CONFINED, "env", f"TMPDIR={SCRATCH}", sys.executable, "-m", "pip", "--quiet", "--no-input")
+PLATFORMS: Final = ("linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 37)))
+DEBIAN_12: Final = ("--python-version=3.11", *(f"--platform={name}_{platform.machine()}" for name in PLATFORMS))
+
+
+def collect_wheels(package: Path | None) -> None:
+    """Fill `WHEELS` with a wheel, by default one of this clone, and with the dependencies that a user would get."""
+    if package is None:
+        print("Building a wheel of this clone.")
+        package = _build(ROOT, SCRATCH)
+    _download(package, WHEELS)
+
+
+def collect_released_wheels() -> None:
+    """Fill `RELEASED_WHEELS` in the same way with the last release, from the history of the repository."""
+    version, commit = list(RELEASED.items())[-1]
+    print(f"Building a wheel of {version}.")
+    source = SCRATCH / "released.tar"
+    run("git", "-C", ROOT, "archive", "--prefix=raftctl/", "--output", source, commit)
+    _download(_build(source, SCRATCH / version, "RAFT_ENGINE_COMPILED=0"), RELEASED_WHEELS)
+
+
+def _build(source: Path, directory: Path, *variables: str) -> Path:
+    run("env", *variables, *PIP, "wheel", "--no-deps", "--wheel-dir", directory, source, timeout_s=1800)
+    (wheel,) = directory.glob("*.whl")
+    return wheel
+
+
+def _download(wheel: Path, directory: Path) -> None:
+    run(*PIP, "download", *DEBIAN_12, "--only-binary=:all:", "--dest", directory, wheel)
