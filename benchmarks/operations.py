@@ -3,6 +3,27 @@
 One system runs at a time, once. Each time is that of the operator's command, including its start.
 The figures of each system and size are kept as they are measured, so the other system can be
 measured later; a step that fails loses only its own rows.
+
+The rows compare these commands of ours with those of etcdctl:
+
+    rejoin, until a voter   `rejoin-node` until the node votes and answers a read; `member remove`,
+                            `member add` and a start, until the member answers a read
+    rejoin, until compared  until `rejoin-node` exits; also `endpoint hashkv` on the member and the leader
+    backup, verify          `backup save` and `backup verify`; `snapshot save` and `snapshot status`
+    restore                 `new-cluster --from`; `snapshot restore`; each with a start, until a read succeeds
+    digest                  `verify digest` (SHA-256); `endpoint hashkv` (CRC-32C); each on all nodes
+    list keys               `kv list -o name`; `get --prefix --keys-only`
+    delete a prefix         `kv delete --prefix`; `del --prefix`; each right after the puts
+    disk of a node          the median, for ours after a snapshot and a purge
+    puts to random keys     64 connections for 21 s over all keys, for etcd through its JSON gateway
+
+- Keys are loaded in random order, in batches of up to 1,000, through `POST /v1/kv` and through gRPC transactions.
+  Loading is not compared.
+- etcd runs with a quota of 8 GiB and `--snapshot-count 10000`, so that a new member receives the database and not
+  the log.
+- For the rows "a writer's 99th percentile", the operations are repeated while a client sends 500 puts a second. The
+  latency of a put is measured from the moment when it should have been sent, so a stall shows up in every put that
+  it delays. With 1 GiB, only the deletion is repeated, unless you pass `SIZES=bytes`.
 """
 
 from __future__ import annotations

@@ -27,10 +27,13 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+from curves import fill
 from load import wrk
 from surroundings import at_least_one
 from systems import NO_TLS, TLS_MODES, BenchError, Ours, System
 
+KEYS = 10_000
+"""As in put.lua. All keys are written first, because a read of an absent key takes another path."""
 SETTLES_S = 0.15
 """A cluster that stood still hears its own heartbeats first."""
 _MEDIAN_ERROR = math.sqrt(math.pi / 2)
@@ -109,6 +112,7 @@ def _tls_modes(text: str) -> list[str]:
 def _standing(stack: ExitStack, clone: Path, tls: str) -> Ours:
     """Return a cluster that is warm and stands still."""
     system = stack.enter_context(Ours(tree=clone, tls=tls))
+    fill(system.urls[system.leader()], 0, KEYS)
     wrk(system, 64, 1)
     system.pause()
     return system

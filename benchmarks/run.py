@@ -34,13 +34,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from command_line import COMMAND_GROUPS
 from connect_rows import CONNECT_GROUPS
+from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
 from rows import ENGINE_GROUPS, Group, Options, Row
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
-GROUPS = ENGINE_GROUPS | CONNECT_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
+GROUPS = ENGINE_GROUPS | {"frozen-disk": frozen_disk} | CONNECT_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05

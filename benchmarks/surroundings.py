@@ -8,6 +8,7 @@ import argparse
 import datetime as dt
 import os
 import platform
+import shutil
 import signal
 import subprocess
 import sys
@@ -62,6 +63,8 @@ def about() -> dict[str, object]:
 
 
 def _commit() -> str:
+    if shutil.which("git") is None:
+        return "unknown"
     done = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)
     return done.stdout.strip() or "unknown"
 

@@ -76,6 +76,9 @@ class System:
     api = ""
     status_request: tuple[str, object] = ("/v1/status", None)
     """Path and body."""
+    first_data_name = "n0"
+    first_data: Path | None = None
+    """Where the first node keeps its data, if not under `first_data_name` in the system's directory."""
 
     def __init__(self, timeouts: tuple[int, int] | None = None, settings: str = "", tls: str = NO_TLS) -> None:
         """`tls`: one of `TLS_MODES`."""
@@ -92,6 +95,9 @@ class System:
     def __enter__(self) -> Self:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir(parents=True)
+        if self.first_data is not None:
+            self.first_data.mkdir(mode=0o700)
+            (self.directory / self.first_data_name).symlink_to(self.first_data)
         try:
             self.prepare()
             if self.tls != NO_TLS:
@@ -219,6 +225,7 @@ class System:
 
 class Ours(System):
     name = "raft_engine"
+    first_data_name = "n1"
     api = "ours"
 
     def __init__(

@@ -165,6 +165,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "transfer",
         "library",
         "snapshot-stall",
+        "frozen-disk",
         "connect",
         "command-line",
         "command-line-tls",

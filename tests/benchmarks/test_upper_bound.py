@@ -8,7 +8,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 
+import pytest
+
 from benchmarks import systems
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_put_that_was_answered_is_in_the_files_of_two_nodes(tmp_path, monkeypatch):
