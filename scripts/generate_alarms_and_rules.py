@@ -23,7 +23,7 @@ ALARMS: Final = Path("docs/alarms.md")
 RULES: Final = Path("docs/rules.md")
 SOMETIMES: Final = "in some cases"
 _OWN_DOCTORS: Final = (doctor_cluster_rules, doctor_tls_rules, doctor_settings_rules, doctor_node_rules)
-_CONSTRUCTORS: Final = ("finding", "unknown", "Finding")
+_CONSTRUCTORS: Final = ("finding", "unknown", "warning", "Finding")
 
 
 def texts(name: str) -> dict[str, Any]:
@@ -47,7 +47,7 @@ def plan_rules() -> dict[str, str]:
             for position, name in ((1, "verdict"), (None, "overridable"))
         )
         for rule in names_of(call, "rule"):
-            can_refuse = verdict not in {"True", "Verdict.WARN", "Verdict.STEP"}
+            can_refuse = ast.unparse(call.node.func) != "warning" and verdict not in {"True", "Verdict.WARN", "Verdict.STEP"}
             answers[rule] |= {{"True": "yes", "False": "no"}.get(overridable, SOMETIMES)} if can_refuse else set()
     return {rule: SOMETIMES if len(each) > 1 else next(iter(each), "it never refuses") for rule, each in answers.items()}
 
@@ -84,9 +84,16 @@ def _plans() -> str:
     written, answers, blocks = texts("rules"), plan_rules(), []
     answers |= written["override"]
     for section, rules in written["plans"].items():
-        rows = [(f'<a id="{rule}"></a>`{rule}`', text, answers.get(rule, "")) for rule, text in rules.items()]
-        blocks += [f"### {section}", table(("rule", "holds when", "`--override` passes it"), rows)]
+        items = [
+            f'- <a id="{rule}"></a>`{rule}`: {text}{_override(answers.get(rule, "no"))}' for rule, text in rules.items()
+        ]
+        blocks += [f"### {section}", "\n".join(items)]
     return "\n\n".join(blocks)
+
+
+def _override(answer: str) -> str:
+    """Return the remark after a rule. Most rules cannot be overridden, and have none."""
+    return {"no": "", "it never refuses": " **It never refuses.**"}.get(answer, f" **Override:** {answer}.")
 
 
 def _doctor() -> str:

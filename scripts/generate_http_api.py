@@ -13,21 +13,12 @@ from typing import Any, Final
 
 from raft_engine.management.problems import PROBLEMS
 from raft_engine.management.routes.openapi import description
-from scripts.generated_blocks import filled, table
+from scripts.generated_blocks import filled
 
 PAGE: Final = Path("docs/http-api.md")
 EXAMPLES: Final = {
-    "GET /": "$NODE/",
-    "GET /livez": "$NODE/livez",
-    "GET /readyz": "$NODE/readyz",
-    "GET /metrics": "$NODE/metrics",
-    "GET /openapi.json": "$NODE/openapi.json",
-    "GET /v1/status": "$NODE/v1/status",
-    "GET /v1/cluster": "$NODE/v1/cluster",
     "GET /v1/events": "-N $NODE/v1/events",
-    "GET /v1/digest": "$NODE/v1/digest",
     "POST /v1/trigger/elect": "--json '{\"pre_vote\": true}' $NODE/v1/trigger/elect",
-    "POST /v1/trigger/heartbeat": "-X POST $NODE/v1/trigger/heartbeat",
     "POST /v1/trigger/snapshot": '-X POST "$NODE/v1/trigger/snapshot?wait=1m"',
     "POST /v1/trigger/purge-log": "--json '{\"upto\": 1200}' $NODE/v1/trigger/purge-log",
     "POST /v1/trigger/transfer-leader": "--json '{\"to\": 2}' $NODE/v1/trigger/transfer-leader",
@@ -38,41 +29,32 @@ EXAMPLES: Final = {
     "PATCH /v1/runtime-config": "-X PATCH --json '{\"enable_elect\": false}' $NODE/v1/runtime-config",
     "POST /v1/barrier": "--json '{\"exclude\": [3]}' $NODE/v1/barrier",
     "POST /v1/backup": '-X POST "$NODE/v1/backup?wait=1m"',
-    "POST /v1/backup-stream": "-X POST $NODE/v1/backup-stream",
     "GET /v1/backup/{id}": "-OJ $NODE/v1/backup/8a3f01c29be47d50",
-    "DELETE /v1/backup/{id}": "-X DELETE $NODE/v1/backup/8a3f01c29be47d50",
-    "POST /v1/node/stop-raft": "-X POST $NODE/v1/node/stop-raft",
-    "POST /v1/node/start-raft": "-X POST $NODE/v1/node/start-raft",
     "POST /v1/node/wipe": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"recover_until": {"term": 4, "node_id": 1, "index": 3731}}\' $NODE/v1/node/wipe',
     "POST /v1/node/restore": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/restore',
     "POST /v1/node/retire": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"incarnation": "56c0822f3d0e4b6f9a1c7e52b8d4f013"}\' $NODE/v1/node/retire',
-    "GET /v1/settings/may-write": "$NODE/v1/settings/may-write",
-    "GET /v1/node/retired": "$NODE/v1/node/retired",
     "POST /v1/node/remove-retired": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/remove-retired',
-    "GET /v1/history": "$NODE/v1/history",
-    "POST /v1/shutdown": "-X POST $NODE/v1/shutdown",
     "POST /v1/membership/learners": '--json \'{"id": 4, "raft": "10.0.0.4:7101", '
     '"management": "http://10.0.0.4:9101"}\' $NODE/v1/membership/learners',
     "POST /v1/membership/voters": '--json \'{"add": [4], "remove": [3]}\' $NODE/v1/membership/voters',
     "POST /v1/membership/addresses": '--json \'{"id": 4, "raft": "10.0.0.5:7101", '
     '"management": "http://10.0.0.5:9101"}\' $NODE/v1/membership/addresses',
-    "DELETE /v1/membership/{id}": "-X DELETE $NODE/v1/membership/4",
     "PUT /v1/kv/{key}": "-X PUT --data-binary hello $NODE/v1/kv/greeting",
-    "GET /v1/kv/{key}": "$NODE/v1/kv/greeting",
-    "DELETE /v1/kv/{key}": "-X DELETE $NODE/v1/kv/greeting",
     "GET /v1/kv": '"$NODE/v1/kv?prefix=gr&limit=10"',
     "DELETE /v1/kv": '-X DELETE "$NODE/v1/kv?prefix=sessions/&upto_revision=1200"',
     "POST /v1/kv": '--json \'{"ops": [{"op": "check", "key": "a", "revision": 4}, '
     '{"op": "put", "key": "b", "value_base64": "eA=="}]}\' $NODE/v1/kv',
 }
-"""What follows `curl -s` for each route."""
+"""What follows `curl -s` for each route that needs more than its method and path."""
 _COMMON_FIELDS: Final = ("expect",)
 _COMMON_PARAMETERS: Final = ("expect", "forward", "Idempotency-Key", "wait")
 """Of requests that change something; described once, above the routes."""
+_ACTION_REPLY: Final = "- Reply: 200 or 202, `ActionReply`"
+"""The reply of most changes, which is also described above the routes."""
 COMMON: Final = 0.45
 """An error that a larger share of the routes can have is not repeated at each of them."""
 
@@ -89,19 +71,23 @@ def page() -> str:
     counts = Counter(code for operation in operations.values() for code in _codes(operation))
     common = {code for code, count in counts.items() if count > COMMON * len(operations)}
     errors = [
-        (
-            f"`{code}`",
-            str(row.status),
-            row.title + (f" (deprecated name of `{row.present_code}`)" if row.present_code else ""),
-        )
+        f"- `{code}` ({row.status}): {row.title}"
+        + (f" (deprecated name of `{row.present_code}`)" if row.present_code else "")
         for code, row in sorted(PROBLEMS.items(), key=lambda item: (item[1].status, item[0]))
     ]
+    queries = {
+        (one["name"], one.get("description", ""))
+        for operation in operations.values()
+        for one in operation["parameters"]
+        if one["in"] == "query" and one["name"] not in _COMMON_PARAMETERS
+    }
     blocks = {
+        "queries": "\n".join(f"- `{name}`: {text}" for name, text in sorted(queries)),
         "routes": "\n".join(line for name, each in operations.items() for line in _route(name, each, schemas, common)),
         "replies": "\n".join(
             line for name in _replied(operations.values(), schemas) for line in _reply(name, schemas[name])
         ),
-        "errors": table(("code", "status", "meaning"), errors),
+        "errors": "\n".join(errors),
     }
     return filled(PAGE, blocks)
 
@@ -123,16 +109,16 @@ def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], 
 
 def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
     yield f"- Role: `{operation['x-role']}`"
-    for parameter in operation["parameters"]:
-        if parameter["name"] in {"X-Raft-Cluster", "X-Raft-Node"}:
-            continue
-        if parameter["in"] != "path" and (name.startswith("GET ") or parameter["name"] not in _COMMON_PARAMETERS):
-            text = parameter.get("description", "")
-            yield f"- {'Header' if parameter['in'] == 'header' else 'Query'} `{parameter['name']}`{': ' if text else ''}{text}"
+    shared = {"X-Raft-Cluster", "X-Raft-Node", *(() if name.startswith("GET ") else _COMMON_PARAMETERS)}
+    parameters = [one for one in operation["parameters"] if one["name"] not in shared]
+    for place, title in (("query", "Query"), ("header", "Headers")):
+        if names := [f"`{one['name']}`" for one in parameters if one["in"] == place]:
+            yield f"- {title}: {', '.join(names)}"
     for media, content in operation.get("requestBody", {}).get("content", {}).items():
         if content["schema"]:
             fields = _fields(schemas[_type(content["schema"])])
-            yield f"- Body: `{{{', '.join(fields)}}}`" if fields else "- Body: none"
+            if fields:
+                yield f"- Body: `{{{', '.join(fields)}}}`"
             for part in re.findall(r"\w+Operation", " ".join(fields)):
                 tag, text = schemas[part]["properties"]["op"]["enum"][0], schemas[part]["description"]
                 own = [field for field in _fields(schemas[part]) if not field.startswith("op:")]
@@ -141,7 +127,8 @@ def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, 
             yield f"- Body: `{media}`"
     replies = {status: reply for status, reply in operation["responses"].items() if int(status) < 300 or status == "304"}
     kinds = dict.fromkeys(_content(reply) for reply in replies.values() if "content" in reply)
-    yield f"- Reply: {' or '.join(replies)}, {', '.join(kinds)}"
+    if (line := f"- Reply: {' or '.join(replies)}, {', '.join(kinds)}") != _ACTION_REPLY:
+        yield line
     if codes := sorted(_codes(operation) - common):
         yield f"- Errors: {', '.join(f'`{code}`' for code in codes)}"
 

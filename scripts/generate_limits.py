@@ -35,7 +35,7 @@ LIMITS: Final = {
         ("value", size(commands.VALUE_BYTES_MAX), _REFUSED),
         (
             "`ops` in one request",
-            f"{commands.OPERATIONS_MAX:,}, and {size(kv.OPERATIONS_BODY_BYTES_MAX)} together",
+            f"{commands.OPERATIONS_MAX:,}, and {size(kv.OPERATIONS_BODY_BYTES_MAX)} for the encoded body",
             _REFUSED,
         ),
         (

@@ -16,7 +16,7 @@ from raft_engine.commands.program import make_parser
 from raftctl.cli.app import whole_tree
 from raftctl.cli.exit_codes import EXIT_CODES
 from raftctl.cli.reference import arguments_of, options_of
-from raftctl.command_table import PANELS, example_of
+from raftctl.command_table import PANELS, PREFERRED, example_of
 from raftctl.commands.options import GLOBAL_PANEL
 
 FOLDER: Final = Path("deploy/man")
@@ -71,15 +71,14 @@ def _raftctl() -> Iterator[str]:
 
 
 def _commands(name: str, command: Any, context: Any) -> Iterator[str]:
-    if getattr(command.callback, "raftctl_function", None) is not None:
+    if getattr(command.callback, "raftctl_function", None) is not None and name not in PREFERRED:
         own = typer.Context(command, info_name=name, parent=context)
         usage = " ".join(command.collect_usage_pieces(own))
         yield from [f".SS {_plain(f'raftctl {name} {usage}')}", _plain(command.help)]
         yield from _entries([*arguments_of(command, own), *options_of(command, own, None)])
         yield from [".PP", "Example:", ".PP", ".nf", f".RS 4\n{_plain(example_of(name))}\n.RE", ".fi"]
     for sub, subcommand in getattr(command, "commands", {}).items():
-        if name != "trigger":
-            yield from _commands(f"{name} {sub}", subcommand, context)
+        yield from _commands(f"{name} {sub}", subcommand, context)
 
 
 def _raft_engine() -> Iterator[str]:

@@ -28,14 +28,14 @@ def example() -> str:
     node = FakeNode()
     peer = PeerId(NodeId(2), PEERS[NodeId(2)])
     target = ReplicationMetrics(peer, log_id(9), 3, ReplicationState.REPLICATE, 1500.0, None)
-    node.raft.change(replication={NodeId(2): target}, last_quorum_acked_ms_ago=5.0)
+    node.raft.change(replication={NodeId(2): target}, last_quorum_acked_ms_ago=5.0, waiting_ms={2: 0.0})
     node.raft.counters.messages[AppendRequest] += 1
     node.raft.counters.reports["leader_elected"] += 1
     node.tls = _tls()
     node.alarms = (Alarm("low_space", ""),)
     context = Context(node)
     context.requests["GET", "/livez", 200] += 1
-    return exposition(context, Counts(1, 1), 1.0)
+    return exposition(context, Counts(1, 1, backed_up_at=1.0))
 
 
 def _tls() -> NodeTls:

@@ -22,6 +22,8 @@ PUBLISHED: Final = Path("benchmarks/results/published.json")
 
 _CONNECT: Final = "connect: "
 _ZOOKEEPER: Final = "ZooKeeper with kazoo"
+_GRPC: Final = "best etcd gRPC"
+_GATEWAY_NOTE: Final = 'In rows with "gateway", only the JSON gateway of etcd was measured, which is slower than gRPC.'
 _KEYS: Final = "1,000,000 keys of 100 bytes: "
 _BYTES: Final = "262,144 keys of 4,096 bytes: "
 _RATES: Final = {
@@ -76,6 +78,18 @@ class Row:
         peers = [peer for peer in self.data["ratios"] if re.fullmatch(rf"best etcd|etcd [\d.]+|{_ZOOKEEPER}", peer)]
         return "best etcd" if "best etcd" in peers else min(peers, key=self.advantage, default=None)
 
+    @property
+    def best_peer(self) -> str | None:
+        """The same as `peer`, or etcd through gRPC if that was measured and is better."""
+        return min((peer for peer in (self.peer, _GRPC) if peer in self.data["ratios"]), key=self.advantage, default=None)
+
+    @property
+    def interface(self) -> str:
+        """How the load reached `best_peer`, or "" if the row does not measure etcd under load."""
+        if self.best_peer == _GRPC:
+            return "gRPC"
+        return "gateway" if self.data["name"] in _RATES or self.data["name"].endswith("puts to random keys") else ""
+
     def cells(self) -> list[str]:
         """Return our figure, the peer's figure and their ratio."""
         return [self.figure(), self.figure(self.peer), self.ratio(self.peer)]
@@ -119,7 +133,7 @@ def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
 
 def _rates(rows: dict[str, Row]) -> Iterator[list[str]]:
     for name, title in _RATES.items():
-        yield [title, *rows[name].cells(), *map(rows[name].ratio, ("best etcd gRPC", "upper bound"))]
+        yield [title, *rows[name].cells(), *map(rows[name].ratio, (_GRPC, "upper bound"))]
 
 
 def _operations(rows: dict[str, Row]) -> Iterator[list[str]]:
@@ -147,11 +161,14 @@ def _headline(rows: dict[str, Row], version: str) -> str:
     for title, size in (("a million small keys", _KEYS), ("1 GiB of large values", _BYTES)):
         shown[f"rebuild a node with {title}"] = rows[f"{size}rejoin, until a voter"]
     shown |= {f"writes through `connect`, {callers}": rows[_CONNECT + name] for name, callers in _CONNECT_HEADLINE.items()}
-    cells = [
-        (title, row.figure(), f"{row.figure(row.peer)} ({'ZooKeeper' if row.peer == _ZOOKEEPER else 'etcd'})")
-        for title, row in shown.items()
-    ]
-    heading = f"These figures are for {version}, with three nodes on two virtual cores and fsync on both sides:"
+    cells = []
+    for title, row in shown.items():
+        peer = "ZooKeeper" if row.peer == _ZOOKEEPER else f"etcd, {row.interface or 'etcdctl'}"
+        cells.append((title, row.figure(), f"{row.figure(row.best_peer)} ({peer})"))
+    heading = (
+        f"These figures are for the [compiled build](docs/raft-engine.md#the-compiled-build) of {version}, with three nodes\n"
+        f"on two virtual cores and fsync on both sides.\n{_GATEWAY_NOTE}"
+    )
     return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), cells)}"
 
 
@@ -173,29 +190,31 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
         y += step + 10
         parts.append(f'<text x="16" y="{y}" font-weight="600">{html.escape(title)}</text>')
         for name, row in rows.items():
-            if row.peer is not None:
+            if row.best_peer is not None:
                 y += step
-                times = row.advantage(row.peer)
+                times = row.advantage(row.best_peer)
                 width = max(-longest, min(per_doubling * math.log2(times), longest))
                 colour, label = (
                     ("#2f6fde", f"{times:.1f} times better") if width >= 0 else ("#d9730d", f"{1 / times:.1f} times worse")
                 )
                 label = "about equal" if label.startswith("1.0") else label
+                caption = f"{name} ({row.interface})" if row.interface else name
                 parts += [
-                    f'<text x="28" y="{y}">{html.escape(name)}</text>',
+                    f'<text x="28" y="{y}">{html.escape(caption)}</text>',
                     f'<rect x="{middle + min(width, 0):.0f}" y="{y - 11}" width="{abs(width):.0f}" height="14" fill="{colour}"/>',
                     f'<text x="{middle + max(width, 0) + 6:.0f}" y="{y}" font-size="12" fill="#52606d">{label}</text>',
                 ]
     return "\n".join(
         [
-            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 840 {y + 24}" width="840" font-family="system-ui, sans-serif"',
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 840 {y + 48}" width="840" font-family="system-ui, sans-serif"',
             ' font-size="13" fill="#1f2933"><rect width="100%" height="100%" rx="8" fill="#fff"/>',
-            f'<text x="16" y="28" font-size="16" font-weight="600">raft_engine and its peers, with {version}</text>',
+            f'<text x="16" y="28" font-size="16" font-weight="600">raft_engine and its peers, with the compiled build of {version}</text>',
             '<text x="16" y="48" fill="#52606d">Three nodes on two cores. The scale is logarithmic.</text>',
             f'<text x="{middle - 8}" y="68" text-anchor="end" fill="#b45a00">← the peer is better</text>',
             f'<text x="{middle + 8}" y="68" fill="#2f6fde">raft_engine is better →</text>',
             f'<path d="M{middle} 56V{y + 8}" stroke="#9aa5b1"/>',
             *parts,
+            f'<text x="16" y="{y + 32}" fill="#52606d">{_GATEWAY_NOTE}</text>',
             "</svg>\n",
         ]
     )

@@ -1,4 +1,4 @@
-"""Writes the references of both programs: docs/cli.md, docs/raft-engine.md, and the tables and the script of docs/scripting.md."""
+"""Writes the references of both programs: docs/cli.md, docs/raft-engine.md, and the blocks of docs/scripting.md and docs/json.md."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from scripts.generated_blocks import filled, table
 CLI: Final = Path("docs/cli.md")
 ENGINE: Final = Path("docs/raft-engine.md")
 SCRIPTING: Final = Path("docs/scripting.md")
+JSON: Final = Path("docs/json.md")
 SCRIPT: Final = Path("examples/nightly.sh")
 _CLI_HEAD: Final = """\
 # raftctl
 
 <!-- make fix writes this page from the program. -->
 
-This page lists every command with its options. [Scripting](scripting.md) has the
-[exit codes](scripting.md#exit-codes), the confirmations and the JSON documents.
+This page lists every command with its arguments, in their order, and its options. [Scripting](scripting.md) has the
+[exit codes](scripting.md#exit-codes) and the confirmations, and [JSON output](json.md) has the fields.
 
 """
 _WHAT_TO_DO: Final = {
@@ -70,6 +71,7 @@ def pages() -> dict[Path, str]:
         CLI: _CLI_HEAD + reference(root, root.make_context("raftctl", ["version"]), with_exit_codes=False),
         ENGINE: _engine(),
         SCRIPTING: _scripting(),
+        JSON: _json(),
     }
 
 
@@ -80,22 +82,20 @@ def _sentence(text: str) -> str:
 def _engine() -> str:
     codes = sorted(code for name, code in vars(engine).items() if name.isupper() and isinstance(code, int))
     blocks = []
-    for name, usage, summary, options in engine_commands():
-        rows = [(f"`{option}`", _sentence(text) if text else "") for option, text in options]
-        blocks += [f"## {name}", _sentence(summary), f"```text\n{usage}\n```", table(("option", "meaning"), rows)]
+    for name, _usage, summary, options in engine_commands():
+        items = [f"- `{option}`: {_sentence(text)}" for option, text in options]
+        blocks += [f"## {name}", _sentence(summary), "\n".join(items)]
     exits = table(("code", "meaning"), [(str(code), _ENGINE_CODES[code]) for code in codes])
     return filled(ENGINE, {"exit-codes": exits, "commands": "\n\n".join(blocks)})
 
 
 def _scripting() -> str:
     exits = [(str(code.value), _sentence(meaning), _WHAT_TO_DO[code]) for code, meaning in EXIT_CODES.items()]
+    script = f"```sh\n{SCRIPT.read_text('utf-8')}```"
+    return filled(SCRIPTING, {"script": script, "exit-codes": table(("code", "meaning", "what to do"), exits)})
+
+
+def _json() -> str:
     names = {code: sorted(name for name, its in errors.EXIT_CODES.items() if its is code) for code in ExitCode}
     codes = [(str(code.value), ", ".join(f"`{name}`" for name in each)) for code, each in names.items() if each]
-    return filled(
-        SCRIPTING,
-        {
-            "script": f"```sh\n{SCRIPT.read_text('utf-8')}```",
-            "exit-codes": table(("code", "meaning", "what to do"), exits),
-            "error-codes": table(("exit code", "values of `code`"), codes),
-        },
-    )
+    return filled(JSON, {"error-codes": table(("exit code", "values of `code`"), codes)})

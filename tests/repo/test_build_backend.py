@@ -1,5 +1,4 @@
-"""Does a wheel get the compiled modules where they can be made, and the plain source with the
-reason wherever they cannot?
+"""Is a wheel plain by default, and either compiled or refused if compiling is asked for?
 
 The package that is built is a small one, whose machine code is a few lines of C.
 """
@@ -16,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 PYPROJECT = """
 [build-system]
@@ -31,13 +32,12 @@ package-dir = { "" = "." }
 [tool.setuptools.packages.find]
 include = ["raft_engine*"]
 """
-SETUP = f"""
-import os, runpy
+SETUP = """
+import os
 from setuptools import Extension, setup
-real = runpy.run_path({str(ROOT / "setup.py")!r})
-compiled = os.environ["RAFT_ENGINE_COMPILED"] == "1"
+compiled = os.environ.get("RAFT_ENGINE_COMPILED") == "1"
 made = [Extension("raft_engine.fast", ["fast.c"], extra_compile_args=["-Wno-error"])] if compiled else []
-setup(ext_modules=made, cmdclass={{"build_py": real["BuildPython"]}})
+setup(ext_modules=made)
 """
 MODULE = """
 #include <Python.h>
@@ -77,100 +77,58 @@ def call(clone: Path, hook: str, *arguments: str, **environment: str) -> subproc
         capture_output=True,
         text=True,
         check=False,
-        start_new_session=True,  # without the terminal of the tests
     )
 
 
-def wheel(clone: Path, **environment: str) -> tuple[str, set[str], str]:
-    """Return the name of a wheel, what it has beside Python files, and the output for the user."""
+def wheel(clone: Path, **environment: str) -> tuple[str, set[str]]:
+    """Return the name of a wheel, and what it has beside Python files."""
     ran = call(clone, "build_wheel", str(clone), **environment)
     assert ran.returncode == 0, ran.stderr
     name = ran.stdout.split()[-1]
     with zipfile.ZipFile(clone / name) as archive:
         files = {file for file in archive.namelist() if not file.endswith(".py") and ".dist-info" not in file}
-        reason = "raft_engine/plain_because.txt"
-        assert reason not in files or archive.read(reason).decode().strip() in ran.stderr
     assert not (clone / "build").exists()
-    return name, files, next((line for line in ran.stderr.splitlines() if "plain Python" in line), "")
+    return name, files
 
 
-@pytest.mark.exhaustive
+@pytest.mark.parametrize("environment", [{}, {"RAFT_ENGINE_COMPILED": "0"}, {"CC": "no-such-compiler"}])
+def test_a_wheel_is_plain_unless_asked_and_requires_nothing_more(clone: Path, environment: dict[str, str]):
+    assert wheel(clone, **environment) == ("small-1-py3-none-any.whl", set())
+    assert call(clone, "get_requires_for_build_wheel", **environment).stdout.splitlines()[-1] == "[]"
+
+
 @needs_a_compiler
 def test_a_wheel_is_compiled_for_the_python_that_builds_it(clone: Path):
-    name, files, output = wheel(clone)
+    name, files = wheel(clone, RAFT_ENGINE_COMPILED="1")
     tag = f"cp{sys.version_info.major}{sys.version_info.minor}"
     assert name.startswith(f"small-1-{tag}-{tag}-linux_")
     assert files == {f"raft_engine/fast{sysconfig.get_config_var('EXT_SUFFIX')}"}
-    assert output == ""
 
 
-@pytest.mark.exhaustive
 @needs_a_compiler
 @pytest.mark.parametrize(
-    ("source", "reason"),
-    [(NO_C, "compiling failed: fast.c:1:1: error: "), (UNLOADABLE, "the compiled modules cannot be loaded: ImportError: ")],
+    ("source", "reason"), [(NO_C, "fast.c:1:1: error: "), (UNLOADABLE, "cannot be loaded: ImportError: ")]
 )
-def test_what_cannot_be_compiled_or_loaded_is_installed_plain(clone: Path, source: str, reason: str):
+def test_what_cannot_be_compiled_or_loaded_leaves_no_wheel(clone: Path, source: str, reason: str):
     (clone / "fast.c").write_text(source)
-    name, files, output = wheel(clone)
-    assert (name, files) == ("small-1-py3-none-any.whl", {"raft_engine/plain_because.txt"})
-    assert output.startswith(f"raft_engine is installed as plain Python: {reason}")
-
-
-@needs_a_compiler
-def test_without_mypy_the_wheel_is_plain(clone: Path):
-    (clone / "sitecustomize.py").write_text("import sys; sys.modules['mypyc'] = None")
-    name, _, output = wheel(clone, PYTHONPATH=str(clone))
-    assert name == "small-1-py3-none-any.whl"
-    assert ": no mypy was found" in output
-
-
-def test_without_a_compiler_the_wheel_is_plain_and_nothing_more_is_required(clone: Path):
-    name, files, output = wheel(clone, CC="no-such-compiler -pthread")
-    assert (name, files) == ("small-1-py3-none-any.whl", {"raft_engine/plain_because.txt"})
-    assert output.endswith(": no C compiler (no-such-compiler) was found")
-    assert call(clone, "get_requires_for_build_wheel", CC="no-such-compiler").stdout.splitlines()[-1] == "[]"
-
-
-def test_the_reason_reaches_the_terminal_although_the_installer_hides_the_output(clone: Path):
-    code = (
-        "import os, sys; os.open(sys.argv[1], os.O_RDWR); "  # becomes the terminal of the new session
-        "sys.path.insert(0, 'scripts'); import build_backend; build_backend.build_wheel('.')"
-    )
-    screen, terminal = os.openpty()
-    try:
-        environment = {**os.environ, "CC": "no-such-compiler", "RAFT_ENGINE_COMPILED": ""}
-        words = [sys.executable, "-c", code, os.ttyname(terminal)]
-        subprocess.run(words, cwd=clone, env=environment, capture_output=True, check=True, start_new_session=True)
-        os.write(terminal, b"end")
-        shown = b""
-        while not shown.endswith(b"end"):
-            shown += os.read(screen, 4096)
-    finally:
-        os.close(screen)
-        os.close(terminal)
-    assert b"\r\nraft_engine is installed as plain Python: no C compiler (no-such-compiler) was found\r\nend" == shown
+    ran = call(clone, "build_wheel", str(clone), RAFT_ENGINE_COMPILED="1")
+    assert (ran.returncode, list(clone.glob("*.whl"))) == (1, [])
+    assert reason in ran.stderr
 
 
 @needs_a_compiler
 def test_compiling_requires_mypy_and_every_dependency(clone: Path):
-    required = call(clone, "get_requires_for_build_wheel").stdout.splitlines()[-1]
+    required = call(clone, "get_requires_for_build_wheel", RAFT_ENGINE_COMPILED="1").stdout.splitlines()[-1]
     assert required == "['mypy>=2.5,<3', 'msgspec>=0.19', 'rich']"
 
 
-@pytest.mark.exhaustive
-def test_the_switch_forces_either_build(clone: Path):
-    assert wheel(clone, RAFT_ENGINE_COMPILED="0")[0] == "small-1-py3-none-any.whl"
-    forced = call(clone, "build_wheel", str(clone), RAFT_ENGINE_COMPILED="1", CC="no-such-compiler")
-    assert forced.returncode == 1
-    assert forced.stderr.endswith(
-        "error: RAFT_ENGINE_COMPILED=1, but the engine cannot be compiled: no C compiler (no-such-compiler) was found\n"
-    )
-    wrong = call(clone, "get_requires_for_build_wheel", RAFT_ENGINE_COMPILED="yes")
-    assert (wrong.returncode, wrong.stderr.splitlines()[0]) == (1, "error: RAFT_ENGINE_COMPILED is 'yes'")
+@pytest.mark.parametrize(("switch", "reason"), [("1", "no C compiler (no-such-compiler)"), ("yes", "is 'yes'")])
+def test_an_impossible_build_fails_before_mypy_is_downloaded(clone: Path, switch: str, reason: str):
+    ran = call(clone, "get_requires_for_build_wheel", RAFT_ENGINE_COMPILED=switch, CC="no-such-compiler -pthread")
+    assert ran.returncode == 1
+    assert reason in ran.stderr
 
 
-@pytest.mark.exhaustive
 def test_a_source_archive_can_be_built_from(clone: Path):
     shutil.copy(ROOT / "MANIFEST.in", clone)
     name = call(clone, "build_sdist", str(clone)).stdout.split()[-1]

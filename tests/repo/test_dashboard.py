@@ -117,7 +117,7 @@ def prometheus(directory: Path):
             process.kill()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_the_console_shows_a_node_that_is_down_and_no_old_figures(tmp_path):
     with chromium(tmp_path / "chromium") as browser:
         with prometheus(tmp_path) as url:

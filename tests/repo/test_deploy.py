@@ -23,6 +23,11 @@ COMPOSE = ROOT / "deploy" / "container" / "compose.yaml"
 NAME = re.compile(r"\b(?:raft|process)_\w+")
 
 
+def test_no_unit_unescapes_the_name_of_its_instance():
+    """These specifiers would turn the cluster `orders-prod` into `orders/prod`."""
+    assert [unit.name for unit in SYSTEMD.iterdir() if re.search("%[IJPf]", unit.read_text())] == []
+
+
 def test_systemd_takes_every_unit(tmp_path):
     if shutil.which("systemd-analyze") is None:
         pytest.skip("needs systemd-analyze (apt-get install systemd)")
@@ -37,7 +42,7 @@ def test_systemd_takes_every_unit(tmp_path):
     assert (checked.returncode, ours) == (0, [])
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_the_alerts_are_raised_in_recorded_situations():
     if shutil.which("promtool") is None:
         pytest.skip("needs promtool (Debian: prometheus)")
@@ -55,7 +60,7 @@ def test_the_documented_driver_wipes_as_the_user_of_the_unit():
 
 def test_the_documented_data_directory_is_that_of_the_unit():
     [name] = re.findall(r"^StateDirectory=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
-    assert f"ln -s /var/lib/{name} /etc/raft/data" in (ROOT / "docs" / "cluster.md").read_text()
+    assert f"| `/var/lib/{name}` |" in (ROOT / "docs" / "cluster.md").read_text()
 
 
 def test_alerts_and_dashboard_use_metrics_that_exist():
@@ -78,6 +83,7 @@ def test_the_figures_of_the_dashboard_are_of_the_present():
     assert all(target.get("instant") for panel in panels if panel["type"] == "stat" for target in panel["targets"])
 
 
+@pytest.mark.full
 def test_the_dashboard_tells_a_restart_from_load_and_shows_a_dead_cluster(tmp_path):
     if shutil.which("promtool") is None:
         pytest.skip("needs promtool (Debian: prometheus)")
@@ -105,6 +111,7 @@ def test_the_dashboard_tells_a_restart_from_load_and_shows_a_dead_cluster(tmp_pa
     assert told.returncode == 0, told.stdout + told.stderr
 
 
+@pytest.mark.full
 def test_the_dashboard_shows_no_lag_that_the_leader_does_not_know(tmp_path):
     """A new leader counts the whole log as the lag of a node that it has not heard from."""
     if shutil.which("promtool") is None:
@@ -131,7 +138,7 @@ def test_the_dashboard_shows_no_lag_that_the_leader_does_not_know(tmp_path):
 
 def test_every_alert_is_documented():
     groups = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
-    documented = re.findall(r"`(Raft[A-Z]\w+)`", (ROOT / "docs" / "monitoring.md").read_text())
+    documented = re.findall(r"`(Raft[A-Z]\w+)`", (ROOT / "docs" / "metrics.md").read_text())
     assert {rule["alert"] for group in groups for rule in group["rules"]} == set(documented)
 
 
@@ -157,7 +164,7 @@ def test_the_containers_can_write_temporary_files():
     assert all("/tmp" in service["tmpfs"] for service in yaml.safe_load(COMPOSE.read_text())["services"].values())
 
 
-@pytest.mark.exhaustive
+@pytest.mark.full
 def test_compose_takes_its_file():
     if shutil.which("docker-compose") is None:
         pytest.skip("needs docker-compose")
@@ -185,3 +192,11 @@ def test_the_manual_is_well_formed(page):
     shown = subprocess.run(command, capture_output=True, text=True, check=True)
     assert shown.stderr == ""
     assert shown.stdout.count("Example:" if page == "raftctl.1" else "node.toml") > 2
+
+
+def test_each_kubernetes_procedure_stands_alone_and_rolls_out_only_on_a_healthy_cluster():
+    page = (ROOT / "docs/kubernetes.md").read_text()
+    assert re.findall(r"^\$ (?!kubectl |raftctl ).*|\$\{?\w+", page, re.MULTILINE) == []
+    after_the_set_up = page.partition("## Run raftctl")[2]
+    checks = re.findall(r"(.*)kubectl (?:rollout restart|set image|apply -f deploy/kubernetes\s)", after_the_set_up)
+    assert set(checks) == {"$ kubectl exec deploy/raftctl -- raftctl health --wait && "}

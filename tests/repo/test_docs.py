@@ -13,10 +13,18 @@ import pytest
 
 from raftctl.cli.app import whole_tree
 from tests.repo.tree import tracked
+from tests.samples import sections
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]
 PAGES += [*sorted((ROOT / "docs").rglob("*.md")), ROOT / "spec" / "README.md"]
+MOVED = [ROOT / "docs" / name for name in ("formats.md", "operating.md")]
+"""Pages that only lead on from an address that a release prints."""
+RELEASED_ADDRESSES = [
+    *("cli.md", "clients.md", "etcd.md", "formats.md", "internals/formats.md", "observing.md", "operating.md"),
+    *("disaster.md#every-copy-is-damaged", "disaster.md#everything-is-gone", "disaster.md#two-clusters", "security.md"),
+]
+"""What the programs of 0.1.0 to 0.4.0 print. Never remove an address."""
 SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
@@ -38,9 +46,31 @@ def typed() -> list[tuple[str, str]]:
     return sorted(set(found))
 
 
+def leads_somewhere(address: str) -> bool:
+    page, _, anchor = address.partition("#")
+    if not (ROOT / "docs" / page).is_file():
+        return False
+    return not anchor or anchor in {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in sections(page)}
+
+
+@pytest.mark.parametrize("address", RELEASED_ADDRESSES)
+def test_an_address_that_a_release_prints_leads_somewhere(address: str):
+    assert leads_somewhere(address)
+
+
+def test_every_address_in_the_source_leads_somewhere():
+    named = [
+        (path.name, address)
+        for path in tracked("*.py", "*.toml", "*.tla", "*.sh", "deploy/*")
+        for address in re.findall(r"(?<!`)\bdocs/([\w/-]+\.md(?:#[\w-]+)?)", path.read_text("utf-8"))
+    ]
+    assert named
+    assert [(name, address) for name, address in named if not leads_somewhere(address)] == []
+
+
 def test_every_page_is_in_the_navigation():
     settings = (ROOT / "zensical.toml").read_text("utf-8")
-    pages = [str(page.relative_to(ROOT)) for page in PAGES if page.parent.name != "decisions"]
+    pages = [str(page.relative_to(ROOT)) for page in PAGES if page not in MOVED]
     assert [page for page in pages if f'"{page}"' not in settings] == [], "add it to nav in zensical.toml"
 
 

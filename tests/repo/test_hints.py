@@ -16,7 +16,7 @@ from raftctl import advice
 from raftctl.advice import Command, EngineCommand
 from raftctl.cli.app import whole_tree
 from raftctl.cluster.node_hints import Hinted
-from raftctl.command_table import COMMANDS
+from raftctl.command_table import COMMANDS, PREFERRED
 from raftctl.errors import CtlError
 from raftctl.session import Invocation
 
@@ -138,6 +138,21 @@ def test_the_parser_accepts_every_command_in_the_source(why_not):
 @pytest.mark.parametrize("wrong", [Command("drain"), Command("drain", 1, back=True), Command("member drop", 1)])
 def test_a_wrong_command_would_be_found(why_not, wrong):
     assert why_not(wrong)
+
+
+def test_hints_help_and_guides_use_one_spelling_of_each_trigger():
+    other = re.compile(rf"\b(?:raft)?ctl\s+(?:-[ce] \S+ )*(?:{'|'.join(PREFERRED)})(?![\w-]| list| save)")
+    folders = ("raftctl", "raft_engine", "docs", "deploy", "examples", "scripts")
+    suffixes = {".py", ".md", ".toml", ".yml", ".yaml", ".json", ".js", ".html", ".sh", ".1"}
+    files = [ROOT / "README.md", *(one for name in folders for one in (ROOT / name).rglob("*") if one.suffix in suffixes)]
+    assert [] == [f"{one}: {found}" for one in files for found in other.findall(one.read_text("utf-8"))]
+    assert [] == [f"{place}: {one}" for place, one in commands_in_source(Command) if one.path in PREFERRED]
+
+
+@pytest.mark.parametrize(("other", "preferred"), PREFERRED.items())
+def test_the_other_spelling_works_and_is_replaced_in_the_hint_of_an_older_node(other, preferred):
+    assert COMMANDS[other].function == COMMANDS[preferred].function
+    assert Hinted(hint=f"raftctl {other}").advice.commands == [Command(preferred)]
 
 
 def engine_options(name):

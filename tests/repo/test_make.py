@@ -25,6 +25,10 @@ def test_make_alone_lists_every_target_with_what_it_does():
     assert re.findall(r"^make ([a-z-]+) +\S", listed, re.MULTILINE) == TARGETS
 
 
+def test_the_everyday_targets_come_first():
+    assert TARGETS[:8] == ["demo", "test", "verify", "fix", "docs", "test-all", "bench", "release"]
+
+
 def test_every_target_is_phony():
     assert re.findall(r"^\.PHONY: (.*)$", MAKEFILE, re.MULTILINE) == [" ".join(TARGETS)]
 

@@ -23,13 +23,13 @@ def lines_with(pattern: re.Pattern[str], files: list[Path]) -> list[str]:
 
 
 def test_no_file_names_a_path_on_a_developers_machine():
-    files = tracked("*.py", "*.md", "*.toml", "*.sh", "*.txt", "Makefile", ".ci/run")
+    files = tracked("*.py", "*.md", "*.toml", "*.sh", "*.txt", "Makefile", ".ci/*")
     assert files
     assert lines_with(LOCAL_PATH, files) == []
 
 
 def test_nothing_is_left_for_later_in_the_code():
-    files = tracked("*.py", "*.sh", "Makefile", ".ci/run")
+    files = tracked("*.py", "*.sh", "Makefile", ".ci/*")
     assert files
     assert lines_with(LATER, files) == []
 
