@@ -17,7 +17,7 @@ from raftctl.advice import Advice, Command
 from raftctl.command_table import reaches_cluster
 from tests.links import through_link
 
-pytest_plugins = ["tests.jitter", "tests.skips", "tests.tiers"]
+pytest_plugins = ["tests.jitter", "tests.leaders", "tests.skips", "tests.tiers"]
 
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.

@@ -48,25 +48,25 @@ async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: T
 
 async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio, accept):
     leader = await trio.leader()
-    written = (await leader.client_write(b"w")).log_id
-    await leader.wait().metrics(
-        lambda metrics: all(target.matching >= written for target in (metrics.replication or {}).values()),
-        "all hold the write",
-    )
-    trio.copy(3, "moved")
-    await trio.stop(3)
+    moved = max(trio.rafts.keys() - {leader.node_id})  # a leader acknowledges a further entry when it stops
+    await leader.client_write(b"w")
+    await trio.settle()
+    trio.copy(moved, "moved")
+    await trio.stop(moved)
     code, output = await accept("moved")
-    assert (0, True) == (code, "nothing was changed: start node 3, and the other voters will confirm this copy" in output)
-    trio.put_back(3, "moved")
-    await trio.start(3)
-    index = (await (await trio.leader()).client_write(b"after")).log_id.index
-    await trio.rafts[3].wait().applied_index_at_least(index)
+    assert 0 == code
+    assert f"nothing was changed: start node {moved}, and the other voters will confirm this copy" in output
+    trio.put_back(moved, "moved")
+    await trio.start(moved)
+    index = (await leader.client_write(b"after")).log_id.index
+    await trio.rafts[moved].wait().applied_index_at_least(index)
 
 
 async def test_what_is_known_is_shown_and_a_node_that_is_gone_for_good_is_named(trio: Trio, accept):
     await (await trio.leader()).client_write(b"w")
     trio.copy(3, "nightly")
     await trio.rafts[3].client_write(b"later", forward=True)
+    await trio.settle()
     await trio.stop(3, 1)
     trio.directory(3).rename(trio.path / "damaged")
     shutil.copytree(trio.path / "nightly", trio.directory(3))

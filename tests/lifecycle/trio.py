@@ -11,7 +11,7 @@ import pytest
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
 from tests.loopback import copy_running
-from tests.polling import until
+from tests.polling import DEADLINE_S, until
 from tests.runtime.cluster import Words
 from tests.service.services import Services
 
@@ -27,6 +27,14 @@ class Trio(Services):
     def settings(self, node_id: int) -> dict:
         self.machines[node_id] = Words()
         return {"state_machine": self.machines[node_id]}
+
+    async def settle(self) -> None:
+        """Wait until each node has stored the whole log, so that a copy lacks nothing that its node acknowledges."""
+        leader = await self.leader()
+        await leader.wait(DEADLINE_S).metrics(
+            lambda seen: {target.matching for target in (seen.replication or {}).values()} == {seen.last_log},
+            "all nodes hold the whole log",
+        )
 
     def copy(self, node_id: int, name: str) -> None:
         """Copy a node's directory, whether it runs or not."""
@@ -54,6 +62,9 @@ class Trio(Services):
 async def trio(tmp_path):
     made = Trio(tmp_path)
     await made.start(1, 2, 3)
+    await made.settle()
+    for node_id in made.members:
+        await made.until_known(node_id, start=1)
     yield made
     await made.stop()
 
