@@ -59,7 +59,7 @@ class Converter:
         self._files = files
         self._damage = damage
         self._attempt: _Attempt | None = None
-        self._not_before = 0.0
+        self._not_before: dict[Path, float] = {}  # by file, so that an installed snapshot does not inherit the pause
 
     def step(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
         """Continue the conversion after `changes` were committed. When the conversion is complete,
@@ -81,9 +81,9 @@ class Converter:
                     attempt.close()
                     self._attempt = None
                     return attempt.path
-            elif time.monotonic() >= self._not_before:
+            elif time.monotonic() >= self._not_before.get(database.path, 0.0):
                 require_space(self._files, database.path.parent, database.used_bytes())
-                self._not_before = time.monotonic() + RETRY_S
+                self._not_before = {database.path: time.monotonic() + RETRY_S}
                 self._attempt, self.obstacle = _Attempt(database, self._files), ""
         except (RaftError, OSError, *ERRORS) as error:
             if isinstance(error, Damaged):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 
 from raft_engine.errors import RaftError
 from raft_engine.kv.blocks import Block
@@ -92,13 +93,12 @@ class DiskView:
                 self._pinned.set_exception(error)
 
     def fail(self, error: RaftError) -> None:
-        if self._pinned.set_running_or_notify_cancel():
+        with suppress(InvalidStateError):  # the view is already open or released
             self._pinned.set_exception(error)
 
 
 def open_view(reference: weakref.ref[DiskView], database: Database) -> None:
-    view = reference()
-    if view is not None:
+    if (view := reference()) is not None:
         view.open(database)
 
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+import math
 import random
 import shutil
 import threading
 from contextlib import closing
+from queue import Queue
+from unittest.mock import Mock
 
 import pytest
 
+from raft_engine.errors import StorageFailed
 from raft_engine.kv import conversion, disk_store
 from raft_engine.kv.commands import Delete, Put
 from raft_engine.kv.disk_store import DiskStore
@@ -16,7 +21,7 @@ from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.files import Files
 from tests.kv.database_files import alter, execute, without_checksums
 from tests.kv.entries import Log, digest
-from tests.polling import wait_until
+from tests.polling import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -166,3 +171,46 @@ def test_an_installed_snapshot_is_not_replaced_by_the_conversion(old, monkeypatc
         is_open.set()
         wait_until(lambda: store.verifies_absence and names(old[0]) == ["state-2.db"])
         assert digest(store) == digest(newer.store)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_an_installed_file_does_not_wait_for_the_retry_of_the_file_before(old, tmp_path, monkeypatch, has_failed):
+    sent, finish, tried = shutil.copy(old[0] / "state-1.db", tmp_path / "sent"), conversion._Attempt.finish, []
+    monkeypatch.setattr(conversion, "RETRY_S", math.inf)
+    monkeypatch.setattr(disk_store, "IDLE_S", 3600)  # only `make_durable` continues the conversion
+
+    def fail_in_the_first_file(attempt):
+        tried.append(attempt.source.path.name)
+        if tried[-1] == "state-1.db":
+            raise OSError(errno.ENOSPC, "No space left on device")
+        finish(attempt)
+
+    monkeypatch.setattr(conversion._Attempt, "finish", fail_in_the_first_file)
+    with converting(old[0]) as store:
+        if has_failed:
+            wait_until(lambda: store.make_durable() and tried)
+        store.make_durable()
+        store.flush()
+        assert bool(store.alarms(1)) == has_failed
+        store.restore_file(sent, store.last_applied)
+        store.make_durable()
+        store.flush()
+        assert names(old[0]) == ["converting.db", "state-2.db"]
+        wait_until(lambda: store.make_durable() and store.verifies_absence)
+        assert digest(store) == old[1]
+
+
+def test_a_failed_rename_beside_an_open_view_is_reported(old, monkeypatch):
+    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(Files, "rename", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with converting(old[0]) as store:
+        store.watch_failure((failures := Queue()).put)
+        store.make_durable()
+        store.flush()
+        store._converter._attempt.copied.result(DEADLINE_S)
+        with closing(store.present_view()) as view:
+            store._thread.join(DEADLINE_S)
+            assert isinstance(failures.get_nowait(), StorageFailed)
+            assert sum(block.row_count for block in view.blocks()) == 4000
+    with closing(DiskStore(old[0])) as store:
+        assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
