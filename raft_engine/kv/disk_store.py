@@ -841,8 +841,8 @@ class DiskStore(KeyValueStore, SendsFile):
                     self._wait_idle()
                 else:
                     self._collect()
-                    self._is_urgent = False
                     if len(self._now.layers) == 1:
+                        self._is_urgent = False
                         self._freeze(self.last_applied)
 
     def _wait_idle(self) -> None:

@@ -535,6 +535,24 @@ def test_a_thread_that_falls_behind_slows_callers_down_and_stops_them_at_the_bou
     assert store.last_applied.index == index + 1
 
 
+def test_a_view_does_not_make_a_waiting_caller_wait_for_the_timer(open_store, monkeypatch):
+    is_collecting, collect = threading.Event(), DiskStore._collect
+
+    def wake_late(store):
+        is_collecting.set()
+        store._changed.wait_for(lambda: store._is_urgent or store._is_closed)
+        monkeypatch.setattr(DiskStore, "_collect", collect)
+
+    monkeypatch.setattr(DiskStore, "_collect", wake_late)
+    log = Log(open_store(write_after_s=3600))
+    log.put(b"before")
+    assert is_collecting.wait(60)
+    with contextlib.closing(log.store.present_view()):
+        log.put(b"after")
+        log.store.yield_to_writers(60, are_active=True)
+        assert log.store.applied().index == 2
+
+
 # --- bounds ---------------------------------------------------------------------------------------
 
 
