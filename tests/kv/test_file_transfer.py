@@ -260,7 +260,7 @@ def test_a_file_that_is_cut_short_or_of_another_entry_is_refused(sent):
 
 @pytest.mark.parametrize("path", sorted(GOLDEN.glob("**/state-*.db")), ids=lambda path: path.parts[-3])
 def test_the_database_of_every_release_may_be_sent(path):
-    with closing(Pinned(path, f"file:{path}?immutable=1")) as view:
+    with closing(Pinned(path, f"{path.as_uri()}?immutable=1")) as view:
         assert check_database(path, view.last_applied, print)
 
 

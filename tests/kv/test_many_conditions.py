@@ -15,8 +15,9 @@ DELETIONS = [Delete(key, Condition(revision=1)) for key in KEYS]
 
 
 @pytest.fixture
-def kind() -> None:
-    """Only the disk here."""
+def kind(monkeypatch) -> None:
+    """Only the disk here. No idle commit writes a layer before it is due."""
+    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
 
 
 @pytest.fixture

@@ -121,7 +121,8 @@ def test_a_view_is_consistent_while_another_thread_applies(eager_threads):
     for index in range(2, moments[-1][0] + 1):
         operations = [Put(key, b"%d" % index) for key in keys] if index % 3 else [Delete(key) for key in keys[::2]]
         replayed.apply([entry(index, encode_operations(operations))])
-        expected[index] = replayed.digest_view().value.result()
+        if index in dict(moments):  # a slower disk lets the writer apply more entries
+            expected[index] = replayed.digest_view().value.result()
     assert [(index, expected[index]) for index, _ in moments] == moments
 
 

@@ -18,8 +18,15 @@ from tests.polling import DEADLINE_S
 
 @pytest.fixture(autouse=True)
 def _long_time_limits(monkeypatch):
-    """A pause of the process must not look like a disk or a member that hangs. A test of a limit shortens it."""
-    for limit in ("store_reads.COUNTING_S", "audit.WRITE_S", "routes.cluster_status.MEMBER_ANSWERS_WITHIN_S"):
+    """A pause of the process must not look like a disk, member or client that hangs. A test of a limit shortens it."""
+    for limit in (
+        "audit.WRITE_S",
+        "http.connection.DEFAULT_WAIT_S",
+        "http.connection.HALF_CLOSED_S",
+        "http.lingering_close.LINGER_S",
+        "routes.cluster_status.MEMBER_ANSWERS_WITHIN_S",
+        "store_reads.COUNTING_S",
+    ):
         monkeypatch.setattr(f"raft_engine.management.{limit}", DEADLINE_S)
 
 
@@ -64,7 +71,7 @@ async def endpoint(node, serve):
 
 @pytest.fixture
 async def http(endpoint):
-    async with httpx.AsyncClient(base_url=endpoint.url, timeout=30) as client:
+    async with httpx.AsyncClient(base_url=endpoint.url, timeout=DEADLINE_S) as client:
         yield client
 
 

@@ -196,7 +196,7 @@ async def test_it_is_dropped_when_it_was_not_requested_for_a_long_time(http, end
 async def test_a_reader_whose_backup_is_let_go_gets_no_whole_reply(http, endpoint):
     for number in range(30):  # more than sockets buffer
         endpoint.node.raft.apply(encode_put(b"k%d" % number, VALUE))
-    made = (await http.post("/v1/backup")).json()
+    made = (await http.post("/v1/backup?wait=2m")).json()
 
     async def read_slowly() -> None:
         async with http.stream("GET", f"/v1/backup/{made['id']}") as reply:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 import pytest
@@ -100,15 +101,17 @@ async def test_a_key_that_is_written_meanwhile_is_judged_anew(node, client, pres
     assert node.store.get(b"k")[0] == b"new"
 
 
-async def test_a_key_that_never_stands_still_is_given_up_with_nothing_written(node, client, present):
-    apply = node.raft.apply
+async def test_a_key_that_never_stands_still_is_given_up_with_nothing_written(node, client, present, monkeypatch):
+    apply, loop = node.raft.apply, asyncio.get_running_loop()
+    begun = loop.time()
+    monkeypatch.setattr(loop, "time", lambda: begun + node.raft.now.applied.index - PRESENT)  # a second for each entry
 
     def overtaken(data: bytes):
         apply(encode_put(b"k", b"somebody else's"))
         return apply(data)
 
     node.raft.apply = overtaken
-    reply = await client.put("/v1/kv/k", params={"timeout": "50ms"}, content=b"new", headers={"if-match": "*"})
+    reply = await client.put("/v1/kv/k", params={"timeout": "5s"}, content=b"new", headers={"if-match": "*"})
     assert (reply.status_code, reply.json()["code"]) == (503, "overloaded")
     assert node.store.get(b"k")[0] == b"somebody else's"
 

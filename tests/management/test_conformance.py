@@ -147,7 +147,7 @@ async def test_a_long_body_may_take_longer_than_a_short_one(endpoint, monkeypatc
     head = b"POST /v1/kv HTTP/1.1\r\n" + HOST + b"Content-Type: application/json\r\nContent-Length: 3000000\r\n\r\n"
     async with endpoint.connect() as (_, writer):
         writer.write(head)
-        [served] = endpoint.server._server.server_state.connections
+        [served] = await connections(endpoint)
         await until(lambda: served.is_parsing)
         served.begun = 0.0
         writer.write(b" " * (MIB + 1))

@@ -47,7 +47,11 @@ async def test_a_port_that_is_taken_is_named_in_one_sentence(endpoint):
     assert f"cannot listen on 127.0.0.1:{endpoint.port}: Address already in use; free the port" in str(refused.value)
 
 
-async def test_a_host_that_is_none_is_named_too():
+async def test_a_host_that_is_none_is_named_too(monkeypatch):
+    def resolve(*_words, **_more):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     with pytest.raises(TransportError, match=r"cannot listen on no\.such\.host\.invalid:80"):
         await ManagementServer(FakeNode()).start("no.such.host.invalid", 80)
 
@@ -204,6 +208,8 @@ async def test_a_client_that_hangs_up_in_the_middle_of_its_body_writes_nothing(e
 
 async def test_too_many_connections_are_turned_away(endpoint, monkeypatch):
     monkeypatch.setattr(admission, "CONNECTIONS_MAX", 1)
+    for limit in ("SILENT_S", "IDLE_S"):  # the first client must not make room
+        monkeypatch.setattr(admission, limit, 3600)
     _, first = await asyncio.open_connection("127.0.0.1", endpoint.port)
     reply = await endpoint.send(b"", half_close=False)
     first.close()

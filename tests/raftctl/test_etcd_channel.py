@@ -65,7 +65,9 @@ def error_of(answer, *, login=None, is_change=False):
 
 
 @pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
-def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
+def test_a_login_without_a_leader_is_no_wrong_password(monkeypatch, answer, code):
+    monkeypatch.setattr("raftctl.client.etcd.channel._LOG_IN_S", _LIMIT_S)
+
     def text(method):
         return f"etcdserver: {answer if method.endswith('Authenticate') else 'user name is empty'}"
 

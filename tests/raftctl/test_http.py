@@ -45,7 +45,7 @@ def test_the_error_for_an_argument_that_is_no_host_says_what_an_endpoint_is(raft
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
-    error = raftctl(f"{line} -o json", code=4).err
+    error = raftctl(f"{line} --request-timeout 60s -o json", code=4).err
     assert "unknown host foo (Name or service not known)" in error
     assert "to name a context, use -c NAME" in error
 

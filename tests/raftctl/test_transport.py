@@ -24,6 +24,12 @@ OK = b"HTTP/1.1 200 OK\r\n"
 EMPTY = OK + b"content-length: 0\r\n\r\n"
 
 
+@pytest.fixture(autouse=True)
+def _kept_for_long(monkeypatch):
+    """A pause of the process must not end a kept connection."""
+    monkeypatch.setattr(transport, "_KEEP_S", 3600)
+
+
 @pytest.fixture
 def serve():
     """Start a server that gives its nth connection to the nth function; return its port."""

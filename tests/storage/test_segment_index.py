@@ -9,7 +9,7 @@ import logging
 import os
 import shutil
 import zlib
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -85,8 +85,13 @@ def read_by_a_start(directory: Path) -> list:
         return read(log, 1, LAST)
 
 
-def open_files() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
+def open_files(directory: Path) -> int:
+    """Count only the files of this test, because those of earlier tests may be closed at any time."""
+    count = 0
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):
+            count += link.readlink().is_relative_to(directory.resolve())
+    return count
 
 
 # --- what it is for -------------------------------------------------------------------------------
@@ -164,12 +169,11 @@ def test_only_the_last_tables_that_were_read_stay_in_memory(tmp_path, monkeypatc
 
 def test_a_log_keeps_one_segment_open_however_many_there_are(tmp_path):
     filled(tmp_path)
-    before = open_files()
     log = open_log(tmp_path)
     read(log, 1, LAST)
-    assert open_files() == before + 3  # hard state, marks, the newest segment
+    assert open_files(tmp_path) == 3  # hard state, marks, the newest segment
     log.close()
-    assert open_files() == before
+    assert open_files(tmp_path) == 0
 
 
 # --- missing, damaged, stale ----------------------------------------------------------------------

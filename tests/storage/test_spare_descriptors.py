@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 
 import pytest
@@ -13,6 +14,12 @@ from raft_engine.storage.spare_descriptors import COUNT, SPARES, SpareDescriptor
 from raft_engine.testing.storage_cases.given import entry, write
 from raft_engine.types.ids import NodeId
 from tests.descriptors import none_left
+
+
+@pytest.fixture(autouse=True)
+def _no_garbage():
+    """The garbage of earlier tests must not free a descriptor in the middle of a test."""
+    gc.collect()
 
 
 @pytest.mark.parametrize("prepare_ahead", [False, True])
