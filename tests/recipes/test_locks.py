@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine import Stopped
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes import LockBusy, LockLost, Shared, once
+from raft_engine.recipes import LockBusy, LockLost, Shared
 from raft_engine.recipes.locks import Holder, LockState
 from raft_engine.sync import open_raft
 from tests.polling import DEADLINE_S
@@ -22,9 +22,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def three(tmp_path, monkeypatch):
+async def three(tmp_path):
     """Three nodes, each with a `Shared` of its own."""
-    monkeypatch.setattr(once, "WITHIN_S", DEADLINE_S)
     services = Services(tmp_path)
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
@@ -39,6 +38,11 @@ async def three(tmp_path, monkeypatch):
 def waiting_for(shared: Shared, name: str) -> list[str]:
     held = shared.locks.get(name)
     return [] if held is None else [waiter.owner for waiter in held.waiting]
+
+
+def set_lease_time(shared: Shared, now_s: float) -> None:
+    """Stop the clock by which the holders on this node count, so that a slow write costs no lock."""
+    shared.raft_client.lease_time = lambda: now_s
 
 
 async def until_waiting(shared: Shared, count: int) -> None:
@@ -155,8 +159,13 @@ async def test_shutdown_answers_those_who_wait_for_a_lock(three):
 
 async def test_a_holder_is_interrupted_while_its_renewal_hangs(three, monkeypatch):
     one, _, _ = three
-    await one.counter("a session").add()
-    monkeypatch.setitem(vars(one), "lock_take", lambda *_: asyncio.Event().wait())
+    set_lease_time(one, 0)
+
+    async def hang(*_) -> None:
+        set_lease_time(one, 1)
+        await asyncio.Event().wait()
+
+    monkeypatch.setitem(vars(one), "lock_take", hang)
     with pytest.raises(LockLost, match="within 1 s"):
         async with one.lock("nightly", ttl_s=1):
             await asyncio.Event().wait()
@@ -201,17 +210,19 @@ async def test_one_lock_object_serves_many_tasks_one_after_the_other(three):
     await asyncio.gather(*(work() for _ in range(5)))
 
 
-async def test_the_holder_of_a_lost_lock_is_interrupted(three):
+async def test_the_holder_of_a_lost_lock_is_interrupted(three, monkeypatch):
     one, two, _ = three
+    set_lease_time(one, 0)
+    renew = one.lock_take
 
-    async def be_robbed() -> None:
+    async def renew_after_theft(*arguments) -> LockState:
+        await two.lock_take("nightly", "thief", 60_000, one.locks["nightly"].changed)
+        return await renew(*arguments)
+
+    monkeypatch.setitem(vars(one), "lock_take", renew_after_theft)
+    with pytest.raises(LockLost, match="taken away"):
         async with one.lock("nightly", ttl_s=0.4):
-            while one.locks["nightly"].owner != "thief":
-                await two.lock_take("nightly", "thief", 60_000, one.locks["nightly"].changed)
             await asyncio.Event().wait()
-
-    with pytest.raises(LockLost):
-        await be_robbed()
 
 
 async def test_a_lock_that_was_released_in_between_counts_as_lost(three):

@@ -15,6 +15,7 @@ from raft_engine.api.exactly_once import OPEN, Expired, write_data
 from raft_engine.recipes import Replicated, Shared, announcing, command, once
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from tests.core.builder import at, entry
+from tests.polling import DEADLINE_S
 from tests.recipes.golden import make_states
 from tests.service.services import Services
 
@@ -59,7 +60,6 @@ async def services(tmp_path):
 
 @pytest.mark.slow
 async def test_each_call_counts_once_when_the_leader_fails(services, monkeypatch):
-    monkeypatch.setattr(once, "WITHIN_S", 120.0)  # a busy machine takes its time
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
     leader = await services.leader()
@@ -135,7 +135,7 @@ async def test_sessions_begin_when_every_member_knows_them(services, monkeypatch
     assert not new.has_sessions
     await services.stop(3)
     await services.start(3, state_machine=Shared)
-    await services.rafts[1].wait().metrics(lambda _: -3 in new.versions, "the report of the new version")
+    await services.rafts[1].wait(DEADLINE_S).metrics(lambda _: new.raft_all_know(2, services.members), "the reports of all")
     assert 3 == await new.counter("hits").add()
     assert new.has_sessions
 

@@ -17,6 +17,7 @@ from raft_engine.recipes.replicated import UnknownCall
 from raft_engine.sync import open_raft
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.core.builder import at, entry
+from tests.polling import DEADLINE_S
 from tests.ports import free_ports
 from tests.runtime.cluster import transfer
 from tests.service.services import CONFIG, Services
@@ -174,7 +175,8 @@ async def test_a_new_command_is_refused_until_every_member_knows_it(tmp_path):
     for node_id in (1, 2):
         await services.stop(node_id)
         await services.start(node_id, state_machine=NewStock)
-    await services.rafts[3].wait().metrics(lambda _: all(new.versions.get(node) == 2 for node in (1, 2, 3)), "version 2")
+    wait = services.rafts[3].wait(DEADLINE_S)
+    await wait.metrics(lambda _: all(new.versions.get(node) == 2 for node in (1, 2, 3)), "version 2")
     assert 10 == await services.rafts[3].state_machine.double("apples")
     await services.stop()
 

@@ -266,10 +266,11 @@ async def test_an_evicted_session_is_replaced(start, monkeypatch):
 @pytest.mark.full
 async def test_a_session_is_not_used_in_another_cluster(start):
     (one, (first,)), (_, (second,)) = await start(), await start()
-    shop = connect(Shop, [first, second], timeout_s=2)
+    shop = connect(Shop, [first, second], timeout_s=120)
     await connect(Shop, first).add("apples", 1)
     await shop.names()
     await one.stop()
+    shop.raft_client._timeout_s = 2  # only the call that must fail has a short limit
     with pytest.raises(ForwardToLeader):
         await shop.add("apples", 1)
     assert () == await connect(Shop, second).names()

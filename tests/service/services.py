@@ -62,10 +62,14 @@ class Services:
         """
         await self.start(config=NO_TICKS)
         # nothing is repeated that was sent before its connection was there
-        others = len(self.members) - 1
-        await until(lambda: all(len(raft._loop._engine.state.connected) == others for raft in self.rafts.values()))
+        await self.until_connected()
         await self.rafts[1].trigger.elect(wait_s=30)
         return self.rafts[1]
+
+    async def until_connected(self) -> None:
+        """Wait for the links between all nodes. Writes and reads do not need those between followers."""
+        others = len(self.members) - 1
+        await until(lambda: all(len(raft._loop._engine.state.connected) == others for raft in self.rafts.values()))
 
     def directory(self, node_id: int) -> Path:
         return self.path / str(node_id)

@@ -9,6 +9,8 @@ import asyncio
 import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
+from raft_engine.service import forwarder
+from raft_engine.types.metrics import RuntimeFlags
 from tests.service.services import Counter, Services
 from tests.steady_clock import real_clock
 
@@ -48,11 +50,13 @@ async def test_many_writes_of_all_nodes_are_each_done_once(services):
     assert [*range(1, 91)] == sorted(results)
 
 
-async def test_without_waiting_for_the_other_members_a_write_works_as_soon_as_they_run(tmp_path):
+async def test_without_waiting_for_the_other_members_a_write_works_as_soon_as_they_run(tmp_path, monkeypatch):
     services = Services(tmp_path)
     await services.start(1, wait_s=0)
-    with pytest.raises(ForwardToLeader):
-        await services.rafts[1].client_write(b"1", forward=True, timeout_s=0.2)
+    with monkeypatch.context() as patch:
+        patch.setattr(forwarder, "RETRY_S", 3600)  # if the time runs out during an attempt, the outcome is unknown
+        with pytest.raises(ForwardToLeader):
+            await services.rafts[1].client_write(b"1", forward=True, timeout_s=0.2)
     write = asyncio.ensure_future(services.rafts[1].client_write(b"2", forward=True, timeout_s=30))
     read = asyncio.ensure_future(services.rafts[1].read(lambda counter: counter.value, timeout_s=30))
     await services.start(2, wait_s=0)
@@ -87,13 +91,14 @@ async def test_a_session_works_on_any_node(started):
 async def test_the_error_of_a_write_names_the_missing_quorum(services):
     leader = await services.leader()
     others = [node_id for node_id in services.rafts if node_id != leader.node_id]
-    await leader.client_write(b"1")
+    leader.set_runtime_flags(RuntimeFlags(enable_tick=False))  # or it steps down about when the first write times out
     for node_id in others:
         services.rafts[node_id].fail(StorageFailed("its disk is gone"))
         await services.rafts[node_id].wait_over()
     with pytest.raises((OutcomeUnknown, ForwardToLeader), match=r"quorum") as raised:
         await leader.client_write(b"1", timeout_s=1.5)
     assert "no result within 1.5 s" in str(raised.value) or isinstance(raised.value, ForwardToLeader)
+    leader.set_runtime_flags(RuntimeFlags())
     with pytest.raises((OutcomeUnknown, ForwardToLeader), match=r"quorum"):
         await leader.client_write(b"1", timeout_s=1.5, forward=True)
 

@@ -14,7 +14,7 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.service.program import program_of
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
-from tests.polling import until
+from tests.polling import DEADLINE_S, until
 from tests.service.lottery import Lottery
 from tests.service.services import Counter, Services
 
@@ -64,7 +64,7 @@ async def test_a_class_that_calls_random_raises_an_alarm_and_nobody_is_blamed(st
 
 async def restart_from_snapshot(services, note):
     await services.rafts[3].client_write(b"1", forward=True)
-    await services.rafts[3].trigger.snapshot()
+    await services.rafts[3].trigger.snapshot(wait_s=DEADLINE_S)
     directory = node_of(services.rafts[3]).data_dir.state_machine_path
     await services.stop(3)
     write_note(directory, note)

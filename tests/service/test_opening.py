@@ -14,6 +14,7 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ReplicationState
 from tests.lifecycle.trio import Trio, trio
+from tests.polling import DEADLINE_S
 from tests.runtime.cluster import Words, peer
 from tests.service.services import CONFIG
 
@@ -28,12 +29,15 @@ async def test_a_directory_restored_from_an_older_copy_is_fenced_though_its_log_
     await trio.stop(other)
     shutil.copytree(trio.directory(other), trio.path / "copy")
     await trio.start(other)  # it votes, or may vote, as this run
-    await leader.wait().metrics(lambda seen: _state(seen, other) is ReplicationState.REPLICATE, "the node being back")
+    await trio.until_known(other, start=2)
+    await leader.wait(DEADLINE_S).metrics(
+        lambda seen: _state(seen, other) is ReplicationState.REPLICATE, "the node being back"
+    )
     await trio.stop(other)
     shutil.rmtree(trio.directory(other))
     (trio.path / "copy").rename(trio.directory(other))
     await trio.start(other)
-    seen = await leader.wait().metrics(
+    seen = await leader.wait(DEADLINE_S).metrics(
         lambda seen: _state(seen, other) is ReplicationState.REVERTED, "the copy being fenced"
     )
     assert [("node_reverted", other)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
@@ -56,7 +60,9 @@ async def test_an_older_copy_is_fenced_also_when_all_were_restarted(trio: Trio):
     await trio.start(1, 2, 3)
     leader = await trio.leader()
     assert 3 != leader.node_id
-    seen = await leader.wait().metrics(lambda seen: _state(seen, 3) is ReplicationState.REVERTED, "the copy being fenced")
+    seen = await leader.wait(DEADLINE_S).metrics(
+        lambda seen: _state(seen, 3) is ReplicationState.REVERTED, "the copy being fenced"
+    )
     assert [("node_reverted", 3)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
 
 
@@ -67,7 +73,7 @@ async def test_a_node_that_is_started_again_and_again_is_taken_every_time(trio: 
         await trio.stop(other)
         await trio.start(other)
         index = (await leader.client_write(word)).log_id.index
-        assert index <= (await trio.rafts[other].wait().applied_index_at_least(index)).applied.index
+        assert index <= (await trio.rafts[other].wait(DEADLINE_S).applied_index_at_least(index)).applied.index
     assert () == leader.metrics().alarms
 
 

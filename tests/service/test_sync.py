@@ -18,9 +18,11 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import os, signal, sys
+from raft_engine.service import opening
 from raft_engine.sync import open_raft
-from tests.service.services import Counter
-raft = open_raft(sys.argv[1], node_id=1, members={1: sys.argv[2]}, state_machine=Counter)
+from tests.service.services import CONFIG, Counter
+opening.SILENT_S = 60  # a slow start must print no warning
+raft = open_raft(sys.argv[1], node_id=1, members={1: sys.argv[2]}, state_machine=Counter, config=CONFIG)
 print(raft.write(b"5").result, flush=True)
 """
 ENDS = {

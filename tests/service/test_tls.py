@@ -46,6 +46,7 @@ async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
         for raft in opened:
             await raft.client_write(b"1", forward=True, timeout_s=30)
         assert await opened[0].read(lambda counter: counter.value, timeout_s=30) == 3
+        await services.until_connected()
         context = client_context(read_credentials(None, None, authority.file))
         async with httpx.AsyncClient(verify=context, trust_env=False, timeout=30) as client:
             tls = (await client.get(services.url(1, "/v1/status"))).json()["tls"]
