@@ -19,14 +19,14 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
     class Drain(Runbook):      # one class per runbook, in a module of its own
         name = "drain"         # the command; add it to `runbook/registry.py`
         params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
-        state_type = DrainState  # what it must remember after a crash: see `runbook/state.py`
+        state: DrainState      # what it must remember after a crash: see `runbook/state.py`
         command = Command("drain", 3)  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
             return Plan(cluster=observed.cluster, what="drain node 3", findings=[…], steps=["…"],
                         node=3, state=DrainState(…))
 
-        def steps(self, run):  # the same list in every process
+        def steps(self):  # the same list in every process
             return [Step(name="hand-over", title="…", rules=self._may_go, do=self._hand_over), …]
 
 A command creates the runbook and calls `runner.start(session, Drain(params))`, which shows the
@@ -68,7 +68,7 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, get_type_hints
 
 import msgspec
 
@@ -93,7 +93,6 @@ from raftctl.runbook.journal import Journal, restated
 from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock
 from raftctl.runbook.past_runs import PastRun, remember
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
-from raftctl.runbook.waiting import wait_for
 from raftctl.session import Session
 from raftctl.text import listed, node_list
 
@@ -179,9 +178,8 @@ class Runbook(abc.ABC):
     """Whether the run makes a new cluster in place of the context's. No node has to answer then. The run
     takes no lock, because the lock would be stored in the data that the run replaces."""
     params: msgspec.Struct
-    state_type: ClassVar[type[State]] = State
     state: State
-    """What the run knows so far. `Run` sets this attribute."""
+    """What the run knows so far. `Run` sets this attribute to a value of the class that the runbook annotates."""
     node: int | None = None
     """The node that the whole run works on."""
     command: Command | str = "the same command"
@@ -252,7 +250,7 @@ class Runbook(abc.ABC):
         """
 
     @abc.abstractmethod
-    def steps(self, run: Run) -> Sequence[Step]:
+    def steps(self) -> Sequence[Step]:
         """Return the steps in order. The names must be the same whenever the run is resumed."""
 
     def commands(self, cluster: str) -> list[str]:  # noqa: ARG002 (overrides need the name)
@@ -285,19 +283,15 @@ class Runbook(abc.ABC):
         can still be undone.
         """
         when = "" if run.is_abort_refused else "once the cause is fixed"
-        return Advice(see("status"), run.how_to_continue(self, way_back=way_back, when=when))
+        return Advice(see("status"), run.how_to_continue(way_back=way_back, when=when))
 
-    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (overrides need the run)
+    @abc.abstractmethod
+    def receipt(self, run: Run) -> Facts:
         """Return the results of a finished run; by default its state."""
-        return {
-            name: value
-            for name, value in facts_of(self.state).items()
-            if name == "cluster" or name not in State.__struct_fields__
-        }
 
+    @abc.abstractmethod
     def receipt_lines(self, data: Mapping[str, Any]) -> Sequence[Part]:
         """Return the receipt for people."""
-        return [f"{data['command']} is done."]
 
 
 class Run:
@@ -307,12 +301,12 @@ class Run:
         self,
         session: Session,
         runbook: Runbook,
-        journal: Journal | None,
-        lock: ClusterLock,
         progress: RunProgress,
         overrides: Sequence[str] = (),
+        journal: Journal | None = None,
+        lock: ClusterLock | None = None,
     ) -> None:
-        self._runbook = runbook
+        self.runbook = runbook
         self.cluster_id = session.seen.cluster_id if session.seen is not None else ""
         self.session = session
         self.client: ClusterClient = session.client
@@ -321,7 +315,7 @@ class Run:
         self.overrides = tuple(overrides)
         self.progress = progress
         self._journal = journal
-        self._lock = lock
+        self._lock = lock or NoLock(session.client, "", runbook.name)
         self.is_resumed = bool(progress.begun)
         """Whether an earlier process has begun the run, and this process has not finished a step yet."""
         self.inherited_steps = frozenset(progress.begun)
@@ -332,7 +326,7 @@ class Run:
         self._guarded: tuple[str, Rules | None] = ("", None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
-        self.state = runbook.state = state_of(progress.facts, runbook.state_type)
+        self.state = runbook.state = state_of(progress.facts, get_type_hints(type(runbook))["state"])
         self._saved = facts_of(runbook.state)
 
     def has_begun(self, step: str) -> bool:
@@ -356,7 +350,7 @@ class Run:
             self._journal.write(event, **plain)
             self.progress.take({"event": event, **plain})
             if "facts" in plain:  # a record with the field `facts` contains all unsaved state
-                self._saved = facts_of(self._runbook.state)
+                self._saved = facts_of(self.runbook.state)
         if event != "step_done":  # the next record follows at once
             self.show_progress()
 
@@ -366,8 +360,8 @@ class Run:
         The write is postponed while the run has stopped writes. Without a quorum, the write would block until
         the leader steps down, and the next step needs that leader.
         """
-        runbook, progress = self._runbook, self.progress
-        steps = runbook.steps(self)
+        runbook, progress = self.runbook, self.progress
+        steps = runbook.steps()
         current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
         stage = Stage(
             cluster_id=self.cluster_id,
@@ -392,7 +386,7 @@ class Run:
             self._lock.keep()
 
     def _unsaved(self) -> Facts:
-        return changes(self._saved, facts_of(self._runbook.state))
+        return changes(self._saved, facts_of(self.runbook.state))
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
@@ -406,7 +400,7 @@ class Run:
 
     def remember(self, outcome: str = "unfinished") -> None:
         """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
-        runbook, state = self._runbook, self.state
+        runbook, state = self.runbook, self.state
         counts = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
         can_write = outcome != "unfinished" or (self._lock.is_held and not runbook.has_stopped_writes(self))
         if (state.took_over or counts) and can_write and not isinstance(self._lock, NoLock):
@@ -458,7 +452,10 @@ class Run:
             CtlError: `not_observed`, with the message `otherwise`, if the time runs out. The errors of `poll`
                 are raised too.
         """
-        wait_for(holds, self.poll(seconds, guarded=guarded), otherwise)
+        again = self.poll(seconds, guarded=guarded)
+        while not holds():
+            if not again():
+                raise CtlError("not_observed", otherwise)
 
     # -- rules -------------------------------------------------------------------------------------
 
@@ -522,14 +519,14 @@ class Run:
 
     # -- forward -----------------------------------------------------------------------------------
 
-    def forward(self, runbook: Runbook) -> None:
+    def forward(self) -> None:
         """Run the remaining steps.
 
         Raises:
             CtlError: `undone` or `interrupted` after a rollback; `needs_attention` if the operator must act;
                 or the first failure itself if no step had started.
         """
-        steps = runbook.steps(self)
+        steps = self.runbook.steps()
         current = steps[0]
         try:
             for number, step in enumerate(steps, start=1):
@@ -537,7 +534,7 @@ class Run:
                 if step.name not in self.progress.done:
                     self._do(step, f"[{number}/{len(steps)}] {step.title}")
         except (CtlError, KeyboardInterrupt) as error:
-            raise self._failed(runbook, current, error) from error
+            raise self._failed(current, error) from error
 
     def _do(self, step: Step, title: str) -> None:
         self._lock.keep()
@@ -561,47 +558,45 @@ class Run:
         if summary:
             self.output.note(f"      {summary}")
 
-    def _failed(self, runbook: Runbook, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:
+    def _failed(self, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:
         error = cause if isinstance(cause, CtlError) else CtlError("interrupted", "interrupted")
         signals.ignore_all()  # an undo must not be interrupted
         self.write("step_failed", step=step.name, code=error.code, message=error.message)
         if error.code in _STOPS:
-            return self.needs_attention(runbook, error)
-        return self.back(runbook, f"the step '{step.title}' failed", error)
+            return self.needs_attention(error)
+        return self.back(f"the step '{step.title}' failed", error)
 
     # -- rollback ----------------------------------------------------------------------------------
 
-    def back(self, runbook: Runbook, what: str, error: CtlError) -> CtlError:
+    def back(self, what: str, error: CtlError) -> CtlError:
         """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted."""
-        steps = [step for step in reversed(runbook.steps(self)) if step.name in self.progress.begun]
+        steps = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
         to_undo = [step for step in steps if step.undo is not None]
         try:
             gone = self._gone(to_undo)
             to_undo = [step for step in to_undo if step.name not in gone]
-            reason = runbook.why_no_undo(self) if to_undo and not gone else None
+            reason = self.runbook.why_no_undo(self) if to_undo and not gone else None
         except CtlError as trouble:
             message = f"{what} ({error.message}), and it is unknown whether a rollback is possible: {trouble.message}"
-            return self.needs_attention(runbook, CtlError("needs_attention", message))
+            return self.needs_attention(CtlError("needs_attention", message))
         if reason is not None:
-            return self._past_point_of_no_return(runbook, error, reason)
+            return self._past_point_of_no_return(error, reason)
         if not to_undo and not gone and error.exit_code is ExitCode.ATTENTION:
-            return self.needs_attention(runbook, error)  # the finished steps stay, so the run can be continued or given up
+            return self.needs_attention(error)  # the finished steps stay, so the run can be continued or given up
         try:
             if to_undo and not self.progress.undoing:
                 self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
         except CtlError as trouble:
-            return self.needs_attention(
-                runbook, CtlError("needs_attention", f"{what} ({error.message}), and {trouble.message}")
-            )
+            return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {trouble.message}"))
         if steps:
             self.write("undoing", why=error.message)
         failed = self._undo_all(to_undo)
         if final := next((trouble for _step, trouble in failed if trouble.code == "point_of_no_return"), None):
-            return self._past_point_of_no_return(runbook, error, final.message)
+            return self._past_point_of_no_return(error, final.message)
         if failed:
             left = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
             left += self._nodes_down()
-            return self.needs_attention(runbook, CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
+            return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
         return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
 
     def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
@@ -635,7 +630,7 @@ class Run:
         return failed
 
     def _are_independent(self, one: Step, other: Step) -> bool:
-        return self._runbook.node is None and bool(one.nodes and other.nodes) and {*one.nodes}.isdisjoint(other.nodes)
+        return self.runbook.node is None and bool(one.nodes and other.nodes) and {*one.nodes}.isdisjoint(other.nodes)
 
     def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
@@ -647,8 +642,8 @@ class Run:
 
     def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
         text = f"rolled back {listed(map(repr, undone))}" if undone else "there was nothing to roll back"
-        if undone and not gone and self._runbook.rolled_back:
-            text = f"rolled back, and {self._runbook.rolled_back}"
+        if undone and not gone and self.runbook.rolled_back:
+            text = f"rolled back, and {self.runbook.rolled_back}"
         text += "".join(f"; {why}, so it was not touched" for why in gone)
         text += self._nodes_down() if undone else ""
         if error.code == "interrupted":
@@ -666,7 +661,7 @@ class Run:
                 return f"; but {node_list(down, 'is', 'are')} down or unreachable"
         return ""
 
-    def _past_point_of_no_return(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
+    def _past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""
         self.write("no_way_back", why=reason)
         self.is_abort_refused = (error.code, error.message) == ("aborted", AS_REQUESTED)
@@ -674,17 +669,17 @@ class Run:
         message = message if self.is_abort_refused else f"{error.message}; {message}"
         try:
             self._lock.keep()
-            runbook.secure(self)
+            self.runbook.secure(self)
         except CtlError as trouble:
             message += f"; {trouble.message}"
         if error.code == "digest_mismatch":
             return self.ended(restated(error, error.code, message))
         failed = CtlError("needs_attention", message, hint=error.hint, measured=error.measured)
-        return self.needs_attention(runbook, failed, way_back=False)
+        return self.needs_attention(failed, way_back=False)
 
     # -- the end -----------------------------------------------------------------------------------
 
-    def how_to_continue(self, runbook: Runbook, *, way_back: bool, when: str = "") -> Advice:
+    def how_to_continue(self, *, way_back: bool, when: str = "") -> Advice:
         """Return the commands that continue the run, and what each command would do. `when` is a condition
         that precedes them.
         """
@@ -692,14 +687,14 @@ class Run:
         resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
         if self.progress.undoing:
             return Advice(f"{to} finish the rollback", resume)
-        left = [step.title for step in runbook.steps(self) if step.name not in self.progress.done]
+        left = [step.title for step in self.runbook.steps() if step.name not in self.progress.done]
         forward = Advice(f"{to} continue with '{left[0]}'" if left else f"{to} write the receipt", resume)
         return Advice(forward, "to roll the run back", abort) if way_back else forward
 
-    def needs_attention(self, runbook: Runbook, error: CtlError, *, way_back: bool = True) -> CtlError:
-        hint = error.hint or runbook.attention_hint(self, way_back=way_back)
+    def needs_attention(self, error: CtlError, *, way_back: bool = True) -> CtlError:
+        hint = error.hint or self.runbook.attention_hint(self, way_back=way_back)
         if Command("runs resume", self.run_id) not in hint.commands:
-            hint = Advice(hint, self.how_to_continue(runbook, way_back=way_back))
+            hint = Advice(hint, self.how_to_continue(way_back=way_back))
         self.ended(CtlError("needs_attention", error.message))
         return restated(error, "needs_attention", error.message, hint)
 

@@ -17,9 +17,9 @@ from raftctl.session import Session
 from raftctl.text import printable
 
 
-def steps_left(runbook: Runbook, run: Run, *, undo: bool) -> list[Step]:
+def steps_left(run: Run, *, undo: bool) -> list[Step]:
     """Return the steps that a run has yet to do, or to undo, in that order."""
-    steps, progress = runbook.steps(run), run.progress
+    steps, progress = run.runbook.steps(), run.progress
     if undo:
         return [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
     return [step for step in steps if step.name not in progress.done]
@@ -30,28 +30,28 @@ def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
     return [printable(f"roll back: {step.title}" if undo else step.title[:1].lower() + step.title[1:]) for step in steps]
 
 
-def may_refuse(runbook: Runbook, run: Run, observed: Observation, step: Step) -> bool:
+def may_refuse(run: Run, observed: Observation, step: Step) -> bool:
     """Return whether the rules of a run's next step may refuse to resume the run.
 
     A run that keeps a node stopped is never refused. The cluster may need that node, and only the rollback
     that follows a failed rule starts the node.
     """
-    nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
-    is_stopping = any(one.driver and run.has_begun(one.name) for one in runbook.steps(run))
+    nodes = [*step.nodes, *([] if run.runbook.node is None else [run.runbook.node])]
+    is_stopping = any(one.driver and run.has_begun(one.name) for one in run.runbook.steps())
     return not run.progress.undoing and (not is_stopping or all(map(observed.runs, nodes)))
 
 
-def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
+def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     """Return the plan of the remaining steps, with their rules as they stand now.
 
     Only the rules of the next step refuse the plan, so that the run can be resumed once those rules hold. The
     rules of later steps are only warnings, as they may hold when their step begins.
     """
-    steps, observed = steps_left(runbook, run, undo=undo), run.client.observe()
+    steps, observed = steps_left(run, undo=undo), run.client.observe()
     findings: dict[str, Finding] = {}
     for step in steps:
         rules = step.undo_rules if undo else step.rules
-        decides = not undo and step is steps[0] and may_refuse(runbook, run, observed, step)
+        decides = not undo and step is steps[0] and may_refuse(run, observed, step)
         try:
             found = () if rules is None else run.judge(rules) if decides else run.overridden(rules(run, observed))
         except CtlError:
@@ -62,19 +62,19 @@ def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) ->
             is_warning = one.verdict.refuses and not decides
             findings.setdefault(one.rule, msgspec.structs.replace(one, verdict=Verdict.WARN) if is_warning else one)
     notes = ["the checks are repeated before each step"]
-    if why := runbook.why_final(run):
+    if why := run.runbook.why_final(run):
         notes = [f"a rollback is no longer possible, because {why}", *([] if undo else notes)]
         steps = [] if undo else steps
     elif not undo:
         notes[0] += ", and a failure rolls the run back if that is still possible"
     return Plan(
-        cluster=runbook.state.cluster or observed.cluster,
+        cluster=run.runbook.state.cluster or observed.cluster,
         what=what,
         findings=[*findings.values()],
         steps=sentences(steps, undo=undo),
         notes=notes,
         tier=tier,
-        node=runbook.node,
+        node=run.runbook.node,
     )
 
 

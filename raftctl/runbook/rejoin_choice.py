@@ -31,13 +31,12 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier, is_interactive
 from raftctl.runbook import runner
-from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
+from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams, RejoinState
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_up
 from raftctl.runbook.drivers.selection import driver_of
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.journal import RunFile, has_journal
-from raftctl.runbook.lock import NoLock
 from raftctl.runbook.past_runs import not_taken_over
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.steps.source_check import SOURCE_AGREES
@@ -139,7 +138,7 @@ class _StartFirst(Rejoin):
             what=f"start node {node} of cluster {observed.cluster} in order to rejoin it",
             findings=[*rules_to_start(observed, node, lock_holder), SOURCE_AGREES],
             node=node,
-            state=self.state_type(cluster=observed.cluster),
+            state=RejoinState(cluster=observed.cluster),
             # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
             tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,
             steps=[
@@ -150,7 +149,7 @@ class _StartFirst(Rejoin):
 
     def _driver(self, run: Run) -> Driver:
         """Return a driver that need not be able to wipe. A dry run checks it."""
-        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s)
+        return driver_of(run, self._target, self.params.driver, self.params.timeout_s)
 
     def start_process(self, session: Session, cluster: str) -> Observation:
         """Start the node, and return the first poll that shows whether the leader accepts its directory.
@@ -158,8 +157,8 @@ class _StartFirst(Rejoin):
         Raises:
             CtlError: `refused` if the node does not start.
         """
-        node, run = self._target, Run(session, self, None, NoLock(session.client, "", self.name), RunProgress())
-        driver = driver_of(run, node, self.params.driver, cluster, self.params.timeout_s)
+        node, run = self._target, Run(session, self, RunProgress({"cluster": cluster}))
+        driver = self._driver(run)
         session.changes.has_changed = True
         with session.deadline.paused():
             try:

@@ -9,7 +9,6 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.journal import RunFile, either
-from raftctl.runbook.lock import NoLock
 from raftctl.runbook.plans import may_refuse, steps_left
 from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
@@ -31,9 +30,9 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     overrides = file.began.overrides
     try:
         runbook = runbook_of(file.began)
-        run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), file.progress, overrides)
-        steps = steps_left(runbook, run, undo=run.progress.undoing)
-        rules = steps[0].rules if steps and may_refuse(runbook, run, observed, steps[0]) else None
+        run = Run(session, runbook, file.progress, overrides)
+        steps = steps_left(run, undo=run.progress.undoing)
+        rules = steps[0].rules if steps and may_refuse(run, observed, steps[0]) else None
         failed = [one for one in run.overridden(rules(run, observed) if rules else ()) if one.verdict.refuses]
     except CtlError:
         return either("", file.next_commands)

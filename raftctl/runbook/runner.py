@@ -198,8 +198,8 @@ def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plann
     stopped = None if other is None or other.running or other.id in took_over else other
     if session.flags.dry_run and refusal(findings, plan.what) is None:
         progress = msgspec.structs.replace(earlier.progress if earlier else RunProgress(), facts=_facts_of(planned))
-        run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress, session.flags.override)
-        findings = [*findings, *_broken_tools(runbook, run)]
+        run = Run(session, runbook, progress, session.flags.override)
+        findings = [*findings, *_broken_tools(run)]
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
@@ -238,12 +238,12 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
         facts |= {"took_over": took_over} if took_over else {}
         facts |= {"repairs": True} if _is_repair(session, runbook, observed) else {}
         lock = _lock_type(runbook, facts, observed)(session.client, journal.run_id, runbook.name, finishes, dead)
-        run = Run(session, runbook, journal, lock, RunProgress(facts), session.flags.override)
-        run.write("run_begun", **msgspec.structs.asdict(_began(runbook, run, planned)))
+        run = Run(session, runbook, RunProgress(facts), session.flags.override, journal, lock)
+        run.write("run_begun", **msgspec.structs.asdict(_began(run, planned)))
         if earlier is not None:
             _inherit(run, earlier)
         try:
-            _try_tools(runbook, run)
+            _try_tools(run)
             _take_lock(session, lock, observed, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
             lock.release_leftover()
@@ -255,9 +255,9 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             )
         _take_over(run)
         if run.progress.undoing:
-            _undo(session, runbook, run, lock, journal, why="the interrupted run had already begun its rollback")
+            _undo(run, lock, journal, why="the interrupted run had already begun its rollback")
         else:
-            _execute(session, runbook, run, journal, lock)
+            _execute(run, journal, lock)
 
 
 def _take_lock(session: Session, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
@@ -405,12 +405,12 @@ def _lock_type(runbook: Runbook, facts: Facts, observed: Observation) -> type[Cl
     return ClusterLock if runbook.takes_lock(facts, observed) else NoLock
 
 
-def _began(runbook: Runbook, run: Run, planned: Planned) -> RunBegun:
+def _began(run: Run, planned: Planned) -> RunBegun:
     """Return the first record of the journal."""
     session, plan = run.session, planned.plan
     return RunBegun(
-        command=runbook.name,
-        params=msgspec.to_builtins(runbook.params, str_keys=True),
+        command=run.runbook.name,
+        params=msgspec.to_builtins(run.runbook.params, str_keys=True),
         cluster=plan.cluster,
         context=session.settings.context_name,
         endpoints=list(session.settings.endpoints),
@@ -426,23 +426,23 @@ def _began(runbook: Runbook, run: Run, planned: Planned) -> RunBegun:
         cluster_id=planned.observed.cluster_id,
         run=run.run_id,
         facts=run.progress.facts,
-        steps=[step.name for step in runbook.steps(run)],
+        steps=[step.name for step in run.runbook.steps()],
     )
 
 
-def _try_tools(runbook: Runbook, run: Run) -> None:
+def _try_tools(run: Run) -> None:
     """Try the tools of all remaining steps before the first change.
 
     Raises:
         CtlError: `refused` if a tool does not work.
     """
-    enforce(_broken_tools(runbook, run), f"run {runbook.title}")
+    enforce(_broken_tools(run), f"run {run.runbook.title}")
 
 
-def _broken_tools(runbook: Runbook, run: Run) -> list[Finding]:
+def _broken_tools(run: Run) -> list[Finding]:
     """Try the tools of all remaining steps, and return the rule `tools-work` if it fails."""
     errors = []
-    for step in () if run.progress.undoing else steps_left(runbook, run, undo=False):
+    for step in () if run.progress.undoing else steps_left(run, undo=False):
         try:
             with run.session.deadline.paused():
                 step.try_tools(run)
@@ -454,15 +454,15 @@ def _broken_tools(runbook: Runbook, run: Run) -> list[Finding]:
     return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)] if errors else []
 
 
-def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
+def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
     """Run the remaining steps, then write the receipt."""
     with _releasing(run, journal, lock):
         signals.interrupt_on_sigterm()
-        run.forward(runbook)
+        run.forward()
         signals.ignore_all()
         run.remember("done")
-        run.write("run_ended", outcome="done", exit_code=0, receipt=runbook.receipt(run))
-    _finish(session, runbook, journal)
+        run.write("run_ended", outcome="done", exit_code=0, receipt=run.runbook.receipt(run))
+    _finish(run.session, run.runbook, journal)
 
 
 def _finish(session: Session, runbook: Runbook, journal: Journal, *, is_new: bool = True) -> None:
@@ -532,21 +532,21 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
         CtlError: The run would be refused now.
     """
     runbook, progress = typed or runbook_of(file.began), file.progress
-    run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress, _overrides(session, file))
+    run = Run(session, runbook, progress, _overrides(session, file))
     run.run_id, undo = file.run_id, undo or progress.undoing
     what, cluster = _what(runbook, file, undo=undo), file.began.cluster
-    left = sentences(steps_left(runbook, run, undo=undo), undo=undo) if file.next_commands else []
+    left = sentences(steps_left(run, undo=undo), undo=undo) if file.next_commands else []
     plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
     notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
     try:
         if file.next_commands:
             observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
-            if ending := _ending_elsewhere(session, runbook, run, observed):
+            if ending := _ending_elsewhere(run, observed):
                 plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"]), None
             else:
-                plan = rest_of(runbook, run, what, plan.tier, undo=undo)
+                plan = rest_of(run, what, plan.tier, undo=undo)
                 if not undo:
-                    plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(runbook, run)])
+                    plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
     except CtlError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:
             raise
@@ -560,7 +560,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     show_plan(session, runbook, plan, plan.findings, more | {"next": file.next_commands})
     if observed is not None:
         _check_role(session, runbook, observed, what)
-        _check_rest(runbook, run, plan)
+        _check_rest(run, plan)
 
 
 def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None = None) -> None:
@@ -589,30 +589,30 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         session.members_before_run = file.began.addresses
         progress = file.progress
         lock = lock_type(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
-        run = Run(session, runbook, journal, lock, progress, _overrides(session, file))
-        _check_steps(runbook, run, file)
-        if ending := _ending_elsewhere(session, runbook, run, observed):
+        run = Run(session, runbook, progress, _overrides(session, file), journal, lock)
+        _check_steps(run, file)
+        if ending := _ending_elsewhere(run, observed):
             journal.write("run_ended", outcome=ending[0], exit_code=0, message=ending[1])
             lock.release_leftover()
             _is_over(session, runbook, journal, find_run(run_id), undo=undo)
             return
         goes_back = undo or progress.undoing
-        plan = rest_of(runbook, run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
+        plan = rest_of(run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
         _check_role(session, runbook, observed, plan.what)
         announce_plan(session, plan, plan.findings)
-        _check_rest(runbook, run, plan)
+        _check_rest(run, plan)
         if typed is not None:
             session.confirm(plan.tier, plan.what, plan.cluster)
         if not goes_back:
-            _try_tools(runbook, run)
+            _try_tools(run)
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
         _take_over(run)
         if goes_back:
-            _undo(session, runbook, run, lock, journal, why=None if undo else _why_undone(file))
+            _undo(run, lock, journal, why=None if undo else _why_undone(file))
         else:
-            _execute(session, runbook, run, journal, lock)
+            _execute(run, journal, lock)
 
 
 def _overrides(session: Session, file: RunFile) -> list[str]:
@@ -628,23 +628,23 @@ def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
     return printable(f"{verb} {runbook.title} on cluster {file.began.cluster} (run {file.run_id})")
 
 
-def _ending_elsewhere(session: Session, runbook: Runbook, run: Run, observed: Observation) -> tuple[str, str] | None:
+def _ending_elsewhere(run: Run, observed: Observation) -> tuple[str, str] | None:
     """Return the outcome of a run whose work another run has taken over, and a sentence that describes the outcome."""
-    successor = successor_of(run.run_id, visible_past_runs(session, observed) if observed.statuses else [])
+    successor = successor_of(run.run_id, visible_past_runs(run.session, observed) if observed.statuses else [])
     if successor is not None:
         return _ending_by(successor, run.run_id)
-    why = runbook.why_needless(run, observed)
+    why = run.runbook.why_needless(run, observed)
     return (_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
 
 
-def _check_rest(runbook: Runbook, run: Run, plan: Plan) -> None:
+def _check_rest(run: Run, plan: Plan) -> None:
     """Refuse to resume a run whose next step would be refused. The run can still be resumed later.
 
     Raises:
         CtlError: `refused` if a rule of the next step does not hold.
     """
     if (error := refusal(plan.findings, plan.what)) is not None:
-        error.add_hint(run.how_to_continue(runbook, way_back=True, when="once the checks pass"))
+        error.add_hint(run.how_to_continue(way_back=True, when="once the checks pass"))
         raise _brief_refusal(run.session, error, plan)
 
 
@@ -711,13 +711,13 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
     return observed
 
 
-def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
+def _check_steps(run: Run, file: RunFile) -> None:
     """Check that this version has the steps of the journal.
 
     Raises:
         CtlError: Another version of raftctl wrote the journal, with other steps.
     """
-    begun, known = file.began.steps, [step.name for step in runbook.steps(run)]
+    begun, known = file.began.steps, [step.name for step in run.runbook.steps()]
     if begun != known:
         message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}"
         hint = f"use the version of raftctl that started it: {file.began.version}"
@@ -729,20 +729,20 @@ def _why_undone(file: RunFile) -> str:
     return next(str(record["why"]) for record in reversed(file.records) if record["event"] == "undoing")
 
 
-def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
+def _undo(run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
     """Undo a run on request if `why` is None. Otherwise finish the undo of a failed run, and raise the failure."""
     what, cause = (
         ("the run was aborted", AS_REQUESTED) if why is None else ("finished the rollback of a run that had failed", why)
     )
     with _releasing(run, journal, lock):
         signals.ignore_all()
-        ended = run.back(runbook, what, CtlError("aborted", cause))
+        ended = run.back(what, CtlError("aborted", cause))
         if ended.code == "undone" and why is not None:
-            ended.add_hint("to start again", runbook.command)
+            ended.add_hint("to start again", run.runbook.command)
         if ended.code != "undone" or why is not None:
             raise ended
         run.remember("undone")
-    _show_undone(session, journal, ended.message)
+    _show_undone(run.session, journal, ended.message)
 
 
 def _show_undone(session: Session, journal: Journal, message: str, *, changed: bool = True) -> None:

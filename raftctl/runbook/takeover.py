@@ -37,7 +37,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, has_journal
-from raftctl.runbook.lock import HeldLock, NoLock, is_over, read_lock
+from raftctl.runbook.lock import HeldLock, is_over, read_lock
 from raftctl.runbook.plans import sentences, steps_left
 from raftctl.runbook.state import State, shared, state_of
 from raftctl.session import Session
@@ -146,8 +146,8 @@ def _finishing(
     broken = {lock.rule, *runbook.broken_rules(observed, progress)}
     if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
         broken |= _NEED_A_QUORUM
-    run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress)
-    left = steps_left(runbook, run, undo=progress.undoing)
+    run = Run(session, runbook, progress)
+    left = steps_left(run, undo=progress.undoing)
     kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
     return Plan(
         cluster=observed.cluster,

@@ -30,7 +30,7 @@ def cluster(cluster, monkeypatch, raftctl, killer):
     monkeypatch.setattr(command, "__version__", command.__version__)  # the operator may take another raftctl
     monkeypatch.setattr(event_watch, "RETRY_S", 0.01)
     monkeypatch.setattr(
-        CommandDriver, "_run", lambda driver, verb, more=None: cluster.command(verb, driver._node, more or {})
+        CommandDriver, "_run", lambda driver, verb, more=None: cluster.command(verb, driver.node, more or {})
     )
     cluster.config, cluster.killer = raftctl.config, killer
     return cluster

@@ -44,6 +44,6 @@ def test_the_barrier_is_written_again_before_the_wipe(cluster, raftctl, event):
 
 
 def test_no_barrier_is_written_if_a_driver_wrongly_reports_a_stop(cluster, raftctl, clock, monkeypatch):
-    monkeypatch.setattr("raftctl.runbook.drivers.http_local.HttpDriver.stop", lambda _driver: None)
+    monkeypatch.setattr("raftctl.runbook.drivers.http_local.HttpDriver._stop", lambda _driver: None)
     assert raftctl(f"{LINE} -o json", code=None).error["step"] == "stop"
     assert not {"/v1/barrier", "/v1/node/wipe"} & {*cluster.levers()[1:]}

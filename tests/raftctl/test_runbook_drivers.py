@@ -24,6 +24,7 @@ from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.drivers.manual import ManualDriver
 from raftctl.runbook.steps.wipe import start_for_undo
 from tests.raftctl.rejoin_cluster import RejoinCluster
+from tests.raftctl.toy_runbook import RunForDriver
 
 ORDER = WipeOrder(
     recover_until=LogId(2, 1, 101), engine_run=EngineRun("3" * 32, 4, 1), reason="a reason; with 'quotes' and $HOME"
@@ -79,7 +80,7 @@ def site(tmp_path: Path) -> Site:
 
 
 def driver(client, entry: NodeEntry, messages: list[str] | None = None, looks: int = 400) -> CommandDriver:
-    return CommandDriver(client, 3, "demo", entry, polling(looks), ([] if messages is None else messages).append)
+    return CommandDriver(RunForDriver(client, polling(looks), ([] if messages is None else messages).append), 3, entry)
 
 
 @pytest.mark.slow
@@ -123,7 +124,7 @@ def test_a_command_that_takes_too_long_is_ended_with_its_children(client, site: 
     def poll(_seconds: float) -> Callable[[], bool]:
         return lambda: not any(event & select.POLLIN for _, event in ready.poll(0))
 
-    lever = CommandDriver(client, 3, "demo", site.entry(stop=f"{sys.executable} {parent}"), poll, lambda _line: None)
+    lever = CommandDriver(RunForDriver(client, poll), 3, site.entry(stop=f"{sys.executable} {parent}"))
     with pytest.raises(CtlError, match="was killed"):
         lever.stop()
     os.set_blocking(reading, True)
@@ -195,7 +196,7 @@ def test_values_are_words_of_their_own_whatever_is_in_them():
 
 
 def person(client, messages: list[str], act: Callable[[], object], looks: int = 20) -> ManualDriver:
-    return ManualDriver(client, 3, polling(looks, act), messages.append, 60.0)
+    return ManualDriver(RunForDriver(client, polling(looks, act), messages.append), 3, 60.0)
 
 
 def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, client):
@@ -264,7 +265,7 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
         if len(looks) == 3:
             cluster.down.clear()
 
-    HttpDriver(client, 3, "demo", polling(9, one_more), messages.append).start()
+    HttpDriver(RunForDriver(client, polling(9, one_more), messages.append), 3, 30.0).start()
     assert len(looks) >= 3
     [line] = messages
     assert line.startswith("node 3: ")

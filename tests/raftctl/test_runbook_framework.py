@@ -270,7 +270,7 @@ def test_a_journal_that_names_another_runbook_is_not_guessed_at(toy, monkeypatch
 def test_a_run_of_a_version_with_other_steps_is_not_guessed_at(toy, monkeypatch):
     toy.acts |= {"do c": fails(), "undo a": fails()}
     ended(start)
-    monkeypatch.setattr(Toy, "steps", lambda self, run: [self._step("a")])
+    monkeypatch.setattr(Toy, "steps", lambda self: [self._step("a")])
     error = ended(resume)
     assert (error.code, "['a']" in error.message) == ("journal_damaged", True)
 
@@ -294,12 +294,12 @@ def with_steps(monkeypatch, **changes):
     """Give the steps a, b and c further attributes; each value is by the name of the step."""
     steps = Toy.steps
 
-    def changed(self, run):
+    def changed(self):
         return [
             msgspec.structs.replace(
                 step, **{key: values[step.name] for key, values in changes.items() if step.name in values}
             )
-            for step in steps(self, run)
+            for step in steps(self)
         ]
 
     monkeypatch.setattr(Toy, "steps", changed)

@@ -142,7 +142,7 @@ def test_the_refusal_in_another_cluster_says_which_cluster_answers(toy, cluster,
 
 def test_the_refusal_of_other_steps_says_that_nothing_was_changed(toy):
     dead_run(toy, "try a")
-    toy.steps = lambda _self, _run: []
+    toy.steps = lambda _self: []
     assert ended(resume).unchanged
 
 

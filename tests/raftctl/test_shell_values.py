@@ -27,6 +27,7 @@ from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.shell_values import fill_parameters
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import url
+from tests.raftctl.toy_runbook import RunForDriver
 
 DOCS = Path(__file__).parents[2] / "docs" / "runbooks.md"
 REASONS = [
@@ -74,7 +75,7 @@ def example() -> NodeEntry:
 
 def driver(entry: NodeEntry, cluster: str = "demo") -> CommandDriver:
     client = HttpClusterClient(Http(request_timeout_s=5.0), [url(3)])
-    return CommandDriver(client, 3, cluster, entry, lambda _seconds: lambda: True, lambda _line: None)
+    return CommandDriver(RunForDriver(client, lambda _seconds: lambda: True, cluster=cluster), 3, entry)
 
 
 @pytest.mark.slow

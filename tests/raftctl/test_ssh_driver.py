@@ -133,7 +133,7 @@ def test_a_rollback_names_the_node_that_a_wrong_command_has_stopped(raftctl, clu
         raise CtlError("not_observed", "node 2 has not stopped")
 
     configure(raftctl, '[contexts.demo.nodes.2]\ndriver = "command"\nstop = "true"\nstart = "true"')
-    monkeypatch.setattr(CommandDriver, "stop", stop_another)
+    monkeypatch.setattr(CommandDriver, "_stop", stop_another)
     assert "node 3 is down" in raftctl("rolling-restart --only 2 --yes -o json", code=8).error["message"]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import json
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import msgspec
@@ -12,6 +13,7 @@ import pytest
 
 from raftctl.advice import Command
 from raftctl.checks.findings import finding
+from raftctl.cluster.sites import Site
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -19,7 +21,7 @@ from raftctl.runbook import registry, runner
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import find_run
 from raftctl.runbook.past_runs import PAST_RUNS_KEY, PastRun
-from raftctl.runbook.state import State
+from raftctl.runbook.state import State, facts_of
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import FakeCluster
 from tests.raftctl.killing import Killed, the_run
@@ -42,7 +44,7 @@ class Toy(Runbook):
     """Three steps. `acts` replaces parts of the steps, such as `do a`. `calls` lists what happened, in order."""
 
     name = "toy"
-    state_type = ToyState
+    state: ToyState
     holds = True
     tier = Tier.MILD
     calls: ClassVar[list[str]]
@@ -68,7 +70,14 @@ class Toy(Runbook):
             state=ToyState(seed=7),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:
+    def receipt(self, run: Run):
+        facts = facts_of(self.state)
+        return {name: value for name, value in facts.items() if name == "cluster" or name not in State.__struct_fields__}
+
+    def receipt_lines(self, data):
+        return [f"{data['command']} is done."]
+
+    def steps(self) -> Sequence[Step]:
         return [self._step(name) for name in ("a", "b", "c")]
 
     def _step(self, name: str) -> Step:
@@ -182,3 +191,20 @@ def past_runs(cluster: FakeCluster) -> list[PastRun]:
 def printed(capsys: pytest.CaptureFixture[str]) -> Any:
     """Return the data of the JSON document on standard output."""
     return json.loads(capsys.readouterr().out)["data"]
+
+
+class RunForDriver:
+    """The part of a run that a driver uses. It has no rules, and passes every line of output to `show`."""
+
+    wait = Run.wait
+
+    def __init__(self, client, poll, show=lambda _line: None, cluster="demo"):
+        self.client = client
+        self.session = SimpleNamespace(engine=client)
+        self.state = State(cluster=cluster)
+        self.output = SimpleNamespace(say=show)
+        self.quote = show
+        self.poll = lambda seconds, **_options: poll(seconds)
+        self.guard = lambda: None
+        self.host_of = lambda _node: ""
+        self.site_of = lambda _node: Site()

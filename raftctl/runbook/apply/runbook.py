@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -33,7 +33,7 @@ from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of,
 from raftctl.runbook.apply.evidence import outdated_settings, why_not_applied
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
-from raftctl.runbook.state import Facts, State
+from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
 from raftctl.runbook.steps.node_outage import wait_until_healthy
 from raftctl.runbook.takeover import current_run
@@ -48,7 +48,6 @@ class Apply(Runbook):
     """The runbook that makes the machines what the certificate directory and the package describe."""
 
     name = "cluster-apply"
-    state_type: ClassVar[type[State]] = ApplyState
     state: ApplyState
     rolled_back = "no further node was restarted; the installed files and versions stay"
 
@@ -139,7 +138,7 @@ class Apply(Runbook):
 
     # -- the steps ---------------------------------------------------------------------------------
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         state = self.state
         install = Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install)
         form = Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form)

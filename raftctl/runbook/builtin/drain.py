@@ -54,7 +54,6 @@ class Drain(Runbook):
     """The runbook that drains one node, or ends the node's drain."""
 
     name = "drain"
-    state_type = DrainState
     state: DrainState
 
     def __init__(self, params: DrainParams) -> None:
@@ -94,7 +93,7 @@ class Drain(Runbook):
             has_work=has_work,
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
+    def steps(self) -> Sequence[Step]:
         node = self._node
         if self.params.undo:
             return [Step(name="campaign", title=f"Allow node {node} to become leader", do=partial(undrain, node=node))]

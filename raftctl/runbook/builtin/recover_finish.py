@@ -63,7 +63,6 @@ class FinishRecovery(Runbook):
     """The runbook for one new cluster."""
 
     name = "recover-finish"
-    state_type = GrowState
     state: GrowState
     awaits = frozenset({"all-running", "one-leader"})
     command = "repeat the command that began it, recover finish or backup restore"
@@ -106,7 +105,7 @@ class FinishRecovery(Runbook):
             has_work=bool(joining),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
+    def steps(self) -> Sequence[Step]:
         others = self.others
         return [
             preflight(lambda run, observed: self._rules(run.session, observed), self._preflight),

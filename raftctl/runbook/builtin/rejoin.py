@@ -132,7 +132,7 @@ class Rebuild(Runbook):
 
     def _driver(self, run: Run) -> Driver:
         params = self.params
-        return driver_of(run, params.node, params.driver, run.state.cluster, params.timeout_s, wipes=not params.blank)
+        return driver_of(run, params.node, params.driver, params.timeout_s, wipes=not params.blank)
 
     def _check_incarnation(self, status: NodeStatus | None, planned: str) -> None:
         """Refuse a node whose directory was replaced since the plan was made."""
@@ -163,7 +163,6 @@ class Rebuild(Runbook):
 class Rejoin(Rebuild):
     """The procedure for a node that has its vote."""
 
-    state_type = RejoinState
     state: RejoinState
 
     def __init__(self, params: RejoinParams) -> None:
@@ -242,7 +241,7 @@ class Rejoin(Rebuild):
             ),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         node, driver, state, gone = self._target, self.params.driver, self.state, self._why_gone
         discards = self.params.discards
         first = Step(
@@ -307,7 +306,7 @@ class Rejoin(Rebuild):
             return super().attention_hint(run, way_back=way_back)
         return Advice(
             f"node {self._target} catches up by itself while it is running",
-            run.how_to_continue(self, way_back=way_back, when="once it answers"),
+            run.how_to_continue(way_back=way_back, when="once it answers"),
             "to see what was done",
             Command("runs show", run.run_id),
         )

@@ -84,7 +84,6 @@ class RejoinBlank(Rebuild):
     """The procedure for a node that has lost its vote."""
 
     happens_once = True
-    state_type = BlankState
     state: BlankState
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
@@ -137,7 +136,7 @@ class RejoinBlank(Rebuild):
             ),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         node, driver = self._target, self.params.driver
         first = Step(
             name="start",

@@ -69,7 +69,6 @@ class ReplaceNode(Runbook):
     """The runbook for one replacement."""
 
     name = "replace-node"
-    state_type = ReplaceState
     state: ReplaceState
 
     def __init__(self, params: ReplaceParams) -> None:
@@ -109,7 +108,7 @@ class ReplaceNode(Runbook):
             state=ReplaceState(cluster=observed.cluster, was_learner=new in observed.membership.learners),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
+    def steps(self) -> Sequence[Step]:
         old, new = self.params.old, self.params.new
         return [
             preflight(lambda _run, observed: self._rules(observed, None), lambda run: check_source(run, new)),

@@ -9,7 +9,7 @@ Source: random(4) (boot_id).
 from __future__ import annotations
 
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 import msgspec
 
@@ -21,7 +21,6 @@ from raftctl.runbook.builtin.rolling_restart import RestartParams, RestartState,
 from raftctl.runbook.drivers.interface import is_up
 from raftctl.runbook.drivers.ssh import SshDriver
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
-from raftctl.runbook.state import State
 from raftctl.runbook.steps.node_outage import wait_until_healthy
 from raftctl.session import Session
 from raftctl.text import human_seconds
@@ -42,7 +41,6 @@ class RollingReboot(RollingRestart):
 
     name = "rolling-reboot"
     verb = "reboot"
-    state_type: ClassVar[type[State]] = RebootState
     state: RebootState
 
     def __init__(self, params: RestartParams) -> None:
@@ -54,7 +52,7 @@ class RollingReboot(RollingRestart):
         return progress
 
     def _try_tools(self, run: Run, *, node: int) -> None:
-        machine, here = SshDriver(run, node, self.state.cluster), Path(_BOOT_ID)
+        machine, here = SshDriver(run, node), Path(_BOOT_ID)
         if [*map(run.host_of, run.client.observe().membership.members)].count(machine.host) > 1:
             raise CtlError("command_failed", f"{machine.host} has several nodes, which a reboot would stop together")
         machine.check()
@@ -63,7 +61,7 @@ class RollingReboot(RollingRestart):
             raise CtlError("command_failed", f"raftctl itself runs on the machine of node {node}", hint=hint)
 
     def _restart(self, run: Run, *, node: int) -> str:
-        machine, driver = SshDriver(run, node, self.state.cluster), self._driver(run, node)
+        machine, driver = SshDriver(run, node), self._driver(run, node)
         now = _boot_id(machine)
         if node not in self.state.boot_ids:
             self.state.boot_ids[node], self.state.engine_runs[node] = now, run.client.status(node).engine_run

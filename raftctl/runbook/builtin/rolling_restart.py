@@ -79,7 +79,6 @@ class RollingRestart(Runbook):
 
     name = "rolling-restart"
     verb: ClassVar[str] = "restart"
-    state_type: ClassVar[type[State]] = RestartState
     state: RestartState
 
     def __init__(self, params: RestartParams) -> None:
@@ -114,7 +113,7 @@ class RollingRestart(Runbook):
             state=RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         return [self.step_of(node) for node in self.state.order]
 
     def step_of(self, node: int) -> Step:
@@ -169,7 +168,7 @@ class RollingRestart(Runbook):
 
     def _driver(self, run: Run, node: int) -> Driver:
         name = self.params.drivers.get(node, "http")
-        return driver_of(run, node, name, self.state.cluster, self.params.timeout_s)
+        return driver_of(run, node, name, self.params.timeout_s)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         """Check the driver of a node. The runbook for etcd overrides this method, because etcd has different drivers."""
@@ -212,7 +211,7 @@ class RollingRestart(Runbook):
             self._driver(run, node).start()
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
-        return Advice("check that every node runs", Command("status"), run.how_to_continue(self, way_back=way_back))
+        return Advice("check that every node runs", Command("status"), run.how_to_continue(way_back=way_back))
 
     def receipt(self, run: Run) -> Facts:
         order = self.state.order

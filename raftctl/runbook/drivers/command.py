@@ -19,20 +19,19 @@ import signal
 import string
 import subprocess
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
-from raftctl.client.interface import ClusterClient
 from raftctl.config.durations import parse_duration
 from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up
+from raftctl.runbook.drivers.interface import Driver, Poll, WipeOrder
+from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.runbook.shell_values import check_harmless, fill
-from raftctl.runbook.waiting import wait_for
 from raftctl.text import human_seconds, printable
 
 TIME_LIMIT_S: Final = 300.0
@@ -150,7 +149,15 @@ def run_words(
             )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
-    output, in_time = _watch(process, poll(limit_s), report)
+    lines = []
+    try:
+        for line in _lines_of(process, poll(limit_s)):
+            lines.append(line.decode("utf-8", "backslashreplace").rstrip("\r"))
+            report(printable(lines[-1]))
+        in_time = process.returncode is not None
+    finally:
+        kill(process)
+    output = "\n".join(lines)
     if not in_time:
         raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{last_lines(output)}")
     if process.returncode != 0:
@@ -165,51 +172,36 @@ def environment_for(program: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name not in hidden}
 
 
-def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], report: Callable[[str], None]) -> tuple[str, bool]:
-    """Show the output until the process ends. A child that keeps the output open is not awaited."""
+def _lines_of(process: subprocess.Popen[bytes], again: Callable[[], bool]) -> Iterator[bytes]:
+    """Yield the output until the process ends or the time is over. A child that keeps the output open is not awaited."""
     assert process.stdout is not None
-    try:
-        with process.stdout as stream:
-            lines = _Lines(stream, report)
-            while process.poll() is None:
-                lines.take(_POLL_EVERY_S)
-                if not again():
-                    return lines.end(), False
-            return lines.end(), True
-    finally:
-        if process.poll() is None:
-            kill(process)
+    rest = b""
+    with process.stdout as stream, selectors.DefaultSelector() as selector:
+        selector.register(stream, selectors.EVENT_READ)
+        while process.poll() is None:
+            if selector.select(_POLL_EVERY_S):
+                data = os.read(stream.fileno(), 65536)
+                if not data:  # the output is closed, but the process is still running
+                    time.sleep(_POLL_EVERY_S)
+                *lines, rest = (rest + data).split(b"\n")
+                yield from lines
+            if not again():
+                break
+        while selector.select(0) and (data := os.read(stream.fileno(), 65536)):
+            rest += data
+    yield from filter(None, rest.split(b"\n"))
 
 
-class CommandDriver:
-    """Runs the context's commands for one node. `report` shows a line of a command's output."""
+class CommandDriver(Driver):
+    """Runs the context's commands for one node."""
 
-    name = "command"
-    names_retired = True
-
-    def __init__(
-        self,
-        client: ClusterClient,
-        node: int,
-        cluster: str,
-        entry: NodeEntry,
-        poll: Poll,
-        report: Callable[[str], None],
-        *,
-        wipes: bool = True,
-        host: str = "",
-    ) -> None:
-        self.host = host
-        self._client = client
-        self._node = node
-        self._cluster = cluster
+    def __init__(self, run: Run, node: int, entry: NodeEntry, *, wipes: bool = True) -> None:
+        super().__init__(run, node, time_limit_s(entry))
+        self.host = run.host_of(node)
         self._entry = entry
-        self._poll = poll
-        self._report = report
-        self._limit_s = time_limit_s(entry)
         self.undoes_wipes = entry.restore is not None
         check_templates(entry, node, wipes=wipes)
-        for name, value in (("cluster", cluster), ("host", host)):
+        for name, value in (("cluster", run.state.cluster), ("host", self.host)):
             if any(f"{{{name}}}" in (getattr(entry, verb) or "") for verb in _EXAMPLES):
                 check_harmless(value, f"the {name}'s name", f"commands of node {node}")
 
@@ -217,18 +209,18 @@ class CommandDriver:
         if self._entry.check is not None:
             self._run("check")
 
-    def stop(self) -> None:
+    def _stop(self) -> None:
         self._run("stop")
         self._until(runs=False)
 
-    def wipe(self, order: WipeOrder) -> str:
+    def _wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else ""
         values = {"recover_until": order.recover_until.as_argument, "reason": order.reason, "expect_boot": boot}
         found = _RETIRED.findall(self._run("wipe", values))
         return found[-1] if found else ""
 
-    def restore(self, retired: str) -> None:
-        check_harmless(retired, "the directory", f"restore of node {self._node}")
+    def _restore(self, retired: str) -> None:
+        check_harmless(retired, "the directory", f"restore of node {self.node}")
         self._run("restore", {"retired": retired})
 
     def start(self) -> None:
@@ -242,69 +234,25 @@ class CommandDriver:
             CtlError: `command_failed` if the command fails. The message has the exit status and the last
                 lines.
         """
-        return run_words(self._words(verb, more), f"{verb} of node {self._node}", self._limit_s, self._poll, self._report)
+        return run_words(self._words(verb, more), f"{verb} of node {self.node}", self.limit_s, self.run.poll, self.run.quote)
 
     def _words(self, verb: str, more: Mapping[str, object] | None) -> list[str]:
-        values = {"node": self._node, "host": self.host, "cluster": self._cluster, **(more or {})}
-        return verb_words(self._entry, self._node, verb, values)
+        values = {"node": self.node, "host": self.host, "cluster": self.run.state.cluster, **(more or {})}
+        return verb_words(self._entry, self.node, verb, values)
 
     def _until(self, *, runs: bool) -> None:
-        otherwise = f"node {self._node} has not {'started' if runs else 'stopped'} after {human_seconds(SEEN_S)}"
-        wait_for(
-            lambda: is_up(self._client, self._node) == runs, self._poll(SEEN_S), f"the command succeeded, but {otherwise}"
-        )
-
-
-class _Lines:
-    """Splits a stream into lines as they arrive."""
-
-    def __init__(self, stream: IO[bytes], report: Callable[[str], None]) -> None:
-        self._stream = stream
-        self._report = report
-        self._rest = b""
-        self._all: list[str] = []
-        self._selector = selectors.DefaultSelector()
-        os.set_blocking(stream.fileno(), False)
-        self._selector.register(stream, selectors.EVENT_READ)
-
-    def take(self, seconds: float) -> None:
-        """Wait up to this time for more output."""
-        if not self._selector.select(seconds):
-            return
-        data = os.read(self._stream.fileno(), 65536)
-        if not data:  # the output is closed, but the process is still running
-            time.sleep(seconds)
-            return
-        *lines, self._rest = (self._rest + data).split(b"\n")
-        for line in lines:
-            self._add(line)
-
-    def end(self) -> str:
-        """Read the rest without waiting; return the whole output."""
-        with contextlib.suppress(BlockingIOError):
-            while data := os.read(self._stream.fileno(), 65536):
-                self._rest += data
-        for line in self._rest.split(b"\n"):
-            if line:
-                self._add(line)
-        self._rest = b""
-        self._selector.close()
-        return "\n".join(self._all)
-
-    def _add(self, line: bytes) -> None:
-        text = line.decode("utf-8", "backslashreplace").rstrip("\r")
-        self._all.append(text)
-        self._report(printable(text))
+        otherwise = f"node {self.node} has not {'started' if runs else 'stopped'} after {human_seconds(SEEN_S)}"
+        self.run.wait(lambda: self._is_up() == runs, SEEN_S, f"the command succeeded, but {otherwise}")
 
 
 def kill(process: subprocess.Popen[bytes]) -> None:
     """Kill a command and its children, which form a session of their own."""
     for how in (signal.SIGTERM, signal.SIGKILL):
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, how)
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(5.0)
-            return
+        if process.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, how)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(5.0)
 
 
 def last_lines(output: str) -> str:

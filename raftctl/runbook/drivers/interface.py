@@ -15,14 +15,16 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
+import abc
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.models import EngineRun, LogId, NodeStatus
-from raftctl.errors import CtlError
+from raftctl.errors import ignoring
+from raftctl.runbook.framework import Run
 
 Poll = Callable[[float], Callable[[], bool]]
 """`poll(seconds)` returns a function that waits a moment and returns whether there is time for
@@ -45,32 +47,56 @@ class WipeOrder(msgspec.Struct, frozen=True, kw_only=True, rename={"engine_run":
     reason: str
 
 
-class Driver(Protocol):
-    """Controls one node.
+class Driver(abc.ABC):
+    """Controls one node for a run, and checks the rules of the step before it stops, wipes or restores the node.
 
     Attributes:
+        limit_s: The time limit for a request, a command or a person, depending on the driver.
         undoes_wipes: Whether the driver can restore the old data.
         names_retired: Whether a wipe, even a repeated wipe, returns where the old data is.
     """
 
-    name: str
-    undoes_wipes: bool
-    names_retired: bool
+    undoes_wipes = True
+    names_retired = True
 
-    def check(self) -> None:
+    def __init__(self, run: Run, node: int, limit_s: float) -> None:
+        self.run = run
+        self.node = node
+        self.limit_s = limit_s
+
+    def check(self) -> None:  # noqa: B027 (only the drivers that run commands have something to check)
         """Check that the driver can reach the node's machine, without changing anything."""
 
     def stop(self) -> None:
         """Return when the engine is stopped."""
+        self.run.guard()
+        self._stop()
 
     def wipe(self, order: WipeOrder) -> str:
         """Wipe the node, and return where the old data is kept. Call this method only after `stop`."""
+        self.run.guard()
+        return self._wipe(order)
 
     def restore(self, retired: str) -> None:
         """Restore the old data. Call this method only after `stop`. The restore is refused if the node has newer entries."""
+        self.run.guard()
+        self._restore(retired)
 
+    @abc.abstractmethod
     def start(self) -> None:
         """Return when the engine is running."""
+
+    @abc.abstractmethod
+    def _stop(self) -> None: ...
+
+    @abc.abstractmethod
+    def _wipe(self, order: WipeOrder) -> str: ...
+
+    @abc.abstractmethod
+    def _restore(self, retired: str) -> None: ...
+
+    def _is_up(self) -> bool:
+        return is_up(self.run.client, self.node)
 
 
 def is_up(client: ClusterClient, node: int) -> bool:
@@ -81,9 +107,6 @@ def is_up(client: ClusterClient, node: int) -> bool:
 
 def status_if_up(client: ClusterClient, node: int) -> NodeStatus | None:
     """Return the status of the node, None if it does not answer."""
-    try:
+    with ignoring("unreachable", "node_not_found", "shutting_down"):
         return client.status(node)
-    except CtlError as error:
-        if error.code not in {"unreachable", "node_not_found", "shutting_down"}:
-            raise
-        return None
+    return None

@@ -9,15 +9,12 @@ Source: docs/runbooks.md.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import PurePosixPath
 from typing import Final
 
-from raftctl.advice import NAME, Advice, EngineCommand, Hint
-from raftctl.client.interface import ClusterClient
-from raftctl.cluster.sites import Site
-from raftctl.runbook.drivers.interface import Poll, WipeOrder, is_up, status_if_up
-from raftctl.runbook.waiting import wait_for
+from raftctl.advice import NAME, Advice, Command, EngineCommand
+from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
+from raftctl.runbook.framework import Run
 from raftctl.text import human_seconds
 
 _UNNAMED: Final = "retired-… in its data directory, as the wipe printed"
@@ -27,37 +24,16 @@ lost.
 """
 
 
-class ManualDriver:
-    """Asks a person. `report` shows the instruction. `guarded_poll` also checks the rules of the step."""
+class ManualDriver(Driver):
+    """Asks a person, and waits up to `limit_s` for the effect."""
 
-    name = "manual"
-    undoes_wipes = True
     names_retired = False
 
-    def __init__(
-        self,
-        client: ClusterClient,
-        node: int,
-        poll: Poll,
-        report: Callable[[Hint], None],
-        limit_s: float,
-        guarded_poll: Poll | None = None,
-        *,
-        site: Site | None = None,
-    ) -> None:
-        self._site = site or Site()
-        self._client = client
-        self._is_up = partial(is_up, client, node)
-        self._node = node
-        self._poll = poll
-        self._guarded_poll = guarded_poll or poll
-        self._report = report
-        self._limit_s = limit_s
+    def __init__(self, run: Run, node: int, limit_s: float) -> None:
+        super().__init__(run, node, limit_s)
+        self._site = run.site_of(node)
 
-    def check(self) -> None:
-        """Check nothing: the operator uses their own tools."""
-
-    def stop(self) -> None:
+    def _stop(self) -> None:
         polls = 0
 
         def seen() -> bool:
@@ -65,16 +41,18 @@ class ManualDriver:
             polls = 0 if self._is_up() else polls + 1
             return polls >= POLLS_UNTIL_DOWN
 
-        is_gone = status_if_up(self._client, self._node) is None  # a process with a stopped engine still locks the directory
-        self._ask(f"stop the process of node {self._node}", seen, self._site.service("stop"), is_so=is_gone)
+        is_gone = (
+            status_if_up(self.run.client, self.node) is None
+        )  # a process with a stopped engine still locks the directory
+        self._ask(f"stop the process of node {self.node}", seen, "stop", is_so=is_gone)
 
-    def wipe(self, order: WipeOrder) -> str:
+    def _wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else None
         until = order.recover_until.as_argument
         command = EngineCommand("wipe", config="node.toml", recover_until=until, expect_boot=boot, reason=order.reason)
 
         def seen() -> bool:
-            status = status_if_up(self._client, self._node)
+            status = status_if_up(self.run.client, self.node)
             if status is None or status.stopped:
                 return False
             recovering = status.recovering
@@ -82,42 +60,31 @@ class ManualDriver:
                 return recovering.until >= order.recover_until
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
-        self._ask(
-            f"wipe node {self._node}, then start it",
-            seen,
-            self._site.fit(command),
-            self._site.service("start"),
-            is_so=seen(),
-        )
+        self._ask(f"wipe node {self.node}, then start it", seen, "start", first=command, is_so=seen())
         return _UNNAMED
 
-    def restore(self, retired: str) -> None:
+    def _restore(self, retired: str) -> None:
         def seen() -> bool:
-            status = status_if_up(self._client, self._node)
+            status = status_if_up(self.run.client, self.node)
             return status is not None and (not status.stopped or status.cannot_start) and status.recovering is None
 
         name = PurePosixPath(retired).name
         command = EngineCommand("restore", config="node.toml", retired=NAME if retired == _UNNAMED else name)
-        self._ask(
-            f"restore the data of node {self._node} ({retired}), then start it",
-            seen,
-            self._site.fit(command),
-            self._site.service("start"),
-        )
+        self._ask(f"restore the data of node {self.node} ({retired}), then start it", seen, "start", first=command)
 
     def start(self) -> None:
-        self._ask(
-            f"start the process of node {self._node}",
-            self._is_up,
-            self._site.service("start"),
-            is_so=self._is_up(),
-            is_harmless=True,
-        )
+        self._ask(f"start the process of node {self.node}", self._is_up, "start", is_so=self._is_up())
 
     def _ask(
-        self, what: str, seen: Callable[[], bool], *commands: Hint | None, is_so: bool = False, is_harmless: bool = False
+        self, what: str, seen: Callable[[], bool], verb: str, *, first: Command | None = None, is_so: bool = False
     ) -> None:
+        """Ask the person to run `first`, and then to stop or start the service. Wait until the effect is `seen`.
+
+        The rules of the step are checked during the wait, unless the person only starts the node.
+        """
+        limit = human_seconds(self.limit_s)
         if not is_so:
-            self._report(Advice(f"please {what}", *commands, f"waiting for at most {human_seconds(self._limit_s)}"))
-        again = (self._poll if is_harmless else self._guarded_poll)(self._limit_s)
-        wait_for(seen, again, f"this was not done within {human_seconds(self._limit_s)}: {what}")
+            commands = first and self._site.fit(first), self._site.service(verb)
+            self.run.output.say(Advice(f"please {what}", *commands, f"waiting for at most {limit}"))
+        is_harmless = verb == "start" and first is None
+        self.run.wait(seen, self.limit_s, f"this was not done within {limit}: {what}", guarded=not is_harmless)

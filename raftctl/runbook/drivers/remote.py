@@ -108,8 +108,7 @@ def _run(words: list[str], where: str, stdin: bytes, limit_s: float, poll: Poll 
                         "command_failed", f"{where} did not end within {human_seconds(limit_s)}, and may still run"
                     )
         finally:
-            if process.poll() is None:
-                kill(process)
+            kill(process)
 
 
 def _text(file: IO[bytes]) -> str:

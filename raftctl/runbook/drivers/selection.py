@@ -6,9 +6,7 @@ import grp
 import os
 import pwd
 import shlex
-from collections.abc import Callable, Iterable
-from functools import partial
-from pathlib import Path
+from collections.abc import Iterable
 
 from raftctl.advice import Command
 from raftctl.config.file import DRIVERS
@@ -17,7 +15,7 @@ from raftctl.errors import CtlError, usage
 from raftctl.local_cluster import Sandbox, sandbox_of, sandbox_path
 from raftctl.runbook.drivers.command import CommandDriver, check_templates, warn_of_templates
 from raftctl.runbook.drivers.http_local import HttpDriver, LocalDriver
-from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver
 from raftctl.runbook.drivers.manual import ManualDriver
 from raftctl.runbook.drivers.ssh import SshDriver
 from raftctl.runbook.framework import Run
@@ -101,7 +99,7 @@ def check_driver(session: Session, node: int, name: str, *, wipes: bool = False)
         for where, program in check_templates(session.settings.node(node), node, wipes=wipes).items():
             check_program(program, where)
     elif name == "local":
-        Sandbox.load(_sandbox(session)).check_has(node)
+        _sandbox_with(session, node)
 
 
 def undoes_wipes(session: Session, node: int, name: str) -> bool:
@@ -109,7 +107,7 @@ def undoes_wipes(session: Session, node: int, name: str) -> bool:
     return name != "command" or session.settings.node(node).restore is not None
 
 
-def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, wipes: bool = False) -> Driver:
+def driver_of(run: Run, node: int, name: str, limit_s: float, *, wipes: bool = False) -> Driver:
     """Return the driver `name` for a node.
 
     Args:
@@ -119,55 +117,22 @@ def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, w
     Raises:
         CtlError: The context lacks settings for this driver.
     """
-    return _Guarded(_unguarded(run, node, name, cluster, limit_s, wipes=wipes), run.guard)
-
-
-class _Guarded:
-    """A driver that checks the rules of the step before it stops, wipes or restores its node."""
-
-    def __init__(self, driver: Driver, guard: Callable[[], None]) -> None:
-        self.name, self.undoes_wipes, self.names_retired = driver.name, driver.undoes_wipes, driver.names_retired
-        self._driver = driver
-        self._guard = guard
-
-    def check(self) -> None:
-        self._driver.check()
-
-    def stop(self) -> None:
-        self._guard()
-        self._driver.stop()
-
-    def wipe(self, order: WipeOrder) -> str:
-        self._guard()
-        return self._driver.wipe(order)
-
-    def restore(self, retired: str) -> None:
-        self._guard()
-        self._driver.restore(retired)
-
-    def start(self) -> None:
-        self._driver.start()
-
-
-def _unguarded(run: Run, node: int, name: str, cluster: str, limit_s: float, *, wipes: bool) -> Driver:
     match name:
         case "local":
-            return LocalDriver(_sandbox(run.session), run.session.engine, node, run.poll)
+            return LocalDriver(run, node, _sandbox_with(run.session, node))
         case "command":
             check_commands_are_ours()
-            entry = run.session.settings.node(node)
-            return CommandDriver(run.client, node, cluster, entry, run.poll, run.quote, wipes=wipes, host=run.host_of(node))
+            return CommandDriver(run, node, run.session.settings.node(node), wipes=wipes)
         case "ssh":
-            return SshDriver(run, node, cluster)
+            return SshDriver(run, node)
         case "manual":
-            return ManualDriver(
-                run.client, node, run.poll, run.output.say, limit_s, partial(run.poll, guarded=True), site=run.site_of(node)
-            )
+            return ManualDriver(run, node, limit_s)
         case _:
-            retry_s = min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S))
-            return HttpDriver(run.session.engine, node, cluster, run.poll, run.quote, retry_s)
+            return HttpDriver(run, node, min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S)))
 
 
-def _sandbox(session: Session) -> Path:
-    """Return the directory of the local cluster."""
-    return sandbox_of(session.settings.context_or_none) or sandbox_path(None)
+def _sandbox_with(session: Session, node: int) -> Sandbox:
+    """Return the local cluster, which must have the node."""
+    sandbox = Sandbox.load(sandbox_of(session.settings.context_or_none) or sandbox_path(None))
+    sandbox.check_has(node)
+    return sandbox

@@ -45,12 +45,10 @@ shift 2 && exec "$@"
 class SshDriver(CommandDriver):
     """Controls the service of one node."""
 
-    name = "ssh"
-
-    def __init__(self, run: Run, node: int, cluster: str) -> None:
+    def __init__(self, run: Run, node: int) -> None:
         entry = NodeEntry(time_limit=run.session.settings.node(node).time_limit, **_COMMANDS)
-        super().__init__(run.client, node, cluster, entry, run.poll, run.quote, host=run.host_of(node))
-        self._identity = f"node {node} of cluster {cluster}", run.cluster_id
+        super().__init__(run, node, entry)
+        self._identity = f"node {node} of cluster {run.state.cluster}", run.cluster_id
 
     def on_machine(self, words: Sequence[str], verb: str) -> str:
         """Run a command as root, and return its standard output.
@@ -58,8 +56,8 @@ class SshDriver(CommandDriver):
         Raises:
             CtlError: As for `run_on`; `command_failed` also if the machine does not have the node.
         """
-        what, checked = f"{verb} of node {self._node}", ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
-        status, stdout, stderr = run_on(self.host, checked, what, limit_s=self._limit_s, poll=self._poll, check=False)
+        what, checked = f"{verb} of node {self.node}", ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
+        status, stdout, stderr = run_on(self.host, checked, what, limit_s=self.limit_s, poll=self.run.poll, check=False)
         if status == 0:
             return stdout
         hint = {
@@ -71,7 +69,7 @@ class SshDriver(CommandDriver):
     def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
         words = self._words(verb, more)
         if verb != "check":
-            self._report(f"{self.host}# {shlex.join(words)}")
+            self.run.quote(f"{self.host}# {shlex.join(words)}")
         try:
             return self.on_machine(words, verb)
         except CtlError as error:

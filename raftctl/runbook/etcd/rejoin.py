@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -34,7 +34,7 @@ from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
-from raftctl.runbook.state import Facts, State, facts_of, state_of
+from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.session import Session
 from raftctl.text import human_bytes, printable
@@ -83,7 +83,6 @@ class EtcdRejoin(Runbook):
 
     name = "etcd-rejoin-node"
     rebuilds = True
-    state_type: ClassVar[type[State]] = EtcdRejoinState
     state: EtcdRejoinState
 
     def __init__(self, params: EtcdRejoinParams) -> None:
@@ -143,7 +142,7 @@ class EtcdRejoin(Runbook):
         what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
         return Plan(cluster=observed.cluster, what=what, findings=findings, steps=steps, node=node, state=state)
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         node, driver, state = self.node, self.params.driver, self.state
         return [
             Step(name="preflight", title="Repeat the checks, and save a snapshot", rules=self._to_remove, do=self._prepare),

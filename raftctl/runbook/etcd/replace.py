@@ -10,7 +10,7 @@ Source: etcd's operations guide (replace a failed member).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -23,7 +23,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.runbook.etcd import membership
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
-from raftctl.runbook.state import Facts, State
+from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
 from raftctl.session import Session
 from raftctl.text import human_seconds
@@ -48,7 +48,6 @@ class EtcdReplace(Runbook):
     """The runbook for one replacement."""
 
     name = "etcd-replace-node"
-    state_type: ClassVar[type[State]] = EtcdReplaceState
     state: EtcdReplaceState
 
     def __init__(self, params: EtcdReplaceParams) -> None:
@@ -87,7 +86,7 @@ class EtcdReplace(Runbook):
             state=state,
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         state = self.state
         leave = Step(
             name="remove",

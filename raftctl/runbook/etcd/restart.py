@@ -7,7 +7,6 @@ at the first member that does not return. Source: etcd's upgrade guides (one mem
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar
 
 import msgspec
 
@@ -36,7 +35,7 @@ from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_driv
 from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.etcd.static_pod import StaticPod
 from raftctl.runbook.framework import Plan, Run
-from raftctl.runbook.state import State, facts_of, state_of
+from raftctl.runbook.state import facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
 from raftctl.session import Session
@@ -65,7 +64,6 @@ class EtcdRestart(RollingRestart):
     """The steps of `RollingRestart`, with the rules and drivers of etcd."""
 
     name = "etcd-rolling-restart"
-    state_type: ClassVar[type[State]] = EtcdRestartState
     state: EtcdRestartState
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:

@@ -23,7 +23,7 @@ import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -58,7 +58,7 @@ from raftctl.runbook.etcd.restore_plan import (
 )
 from raftctl.runbook.framework import AWAITS_OPERATOR, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import runs_path
-from raftctl.runbook.state import Facts, State
+from raftctl.runbook.state import Facts
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
@@ -72,7 +72,6 @@ class EtcdRestore(Runbook):
 
     name = NAME
     replaces_cluster = True
-    state_type: ClassVar[type[State]] = EtcdRestoreState
     state: EtcdRestoreState
 
     def __init__(self, params: EtcdRestoreParams) -> None:
@@ -89,7 +88,7 @@ class EtcdRestore(Runbook):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         return plan_restore(self.params, session, observed, lock_holder)
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
+    def steps(self) -> Sequence[Step]:
         return [
             Step(name="snapshot", title="Save a snapshot of the current data", do=self._save),
             Step(name="build", title="Prepare the new data of each member", do=self._build, undo=_clean_up),

@@ -76,7 +76,6 @@ class FileRunbook(Runbook):
     """The runbook in a file."""
 
     name = "runbook"
-    state_type = FileState
     state: FileState
 
     def __init__(self, params: FileParams) -> None:
@@ -175,7 +174,7 @@ class FileRunbook(Runbook):
                 upto = f" up to {str(step.upto).format_map(values)}" if step.upto is not None else ""
                 return f"{label}{step.do}{upto}{on}"
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+    def steps(self) -> Sequence[Step]:
         found: list[Step] = []
         for number, (entry, on) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
             each: list[int | None] = list(on) if entry.nodes is not None else [None]
