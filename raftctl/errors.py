@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, ParamSpec, TypeVar
 
 from raftctl.advice import Advice, Hint
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class ExitCode(enum.IntEnum):
@@ -274,3 +277,20 @@ def ignoring(*codes: str) -> Iterator[None]:
     except CtlError as error:
         if error.code not in codes:
             raise
+
+
+@contextmanager
+def os_errors_as(code: str, what: str, *, hint: Hint = "") -> Iterator[None]:
+    """Turn an `OSError` into a `CtlError` whose message is `what`, followed by the system's reason."""
+    try:
+        yield
+    except OSError as error:
+        raise CtlError(code, f"{what}: {error.strerror}", hint=hint) from error
+
+
+def or_error(call: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T | CtlError:
+    """Return the result of a call, or the `CtlError` that it raises."""
+    try:
+        return call(*arguments, **options)
+    except CtlError as error:
+        return error

@@ -156,15 +156,14 @@ class Sandbox:
             ) from error
         return sandbox
 
-    def check_ports(self, numbers: Container[int]) -> None:
+    def check_ports(self, numbers: Iterable[int]) -> None:
         """Check that the ports are free.
 
         Raises:
             CtlError: `port_taken` if a port is in use. The message names the first such port.
         """
-        for number, node in self.state.nodes.items():
-            if number not in numbers:
-                continue
+        for number in numbers:
+            node = self.state.nodes[number]
             for address in (node.management, node.raft):
                 if not _is_free(address):
                     port = address.rpartition(":")[2]

@@ -243,7 +243,7 @@ class Session:
             tls = Tls(settings.cacert, settings.cert, settings.key, always=always)
         http = Http(
             request_timeout_s=settings.request_timeout_s,
-            poll_timeout_s=settings.poll_timeout_s,
+            poll_limit_s=settings.poll_timeout_s,
             deadline=self.deadline,
             token=settings.token if is_own else None,
             tls=tls,
@@ -465,11 +465,9 @@ def no_answer_error(observed: Observation) -> CtlError:
     """Return the error for a cluster of which no node answered. A rejected token is reported as
     such.
     """
-    silent = [node for node in observed.nodes if node.error is not None]
-    errors = [
-        (node.error.code, f"{node.management} " * node.is_misplaced + node.error.detail) for node in silent if node.error
-    ]
-    codes = ["other_cluster" if code == SUPERSEDED else code for code, _detail in errors]
+    errors = [node.error for node in observed.nodes if node.error]
+    details = [f"{node.management} " * node.is_misplaced + node.error.detail for node in observed.nodes if node.error]
+    codes = ["other_cluster" if error.code == SUPERSEDED else error.code for error in errors]
     refused = next(
         (code for code in codes if code not in {"unreachable", "not_an_endpoint", "other_cluster", NO_TIME}), None
     )
@@ -481,8 +479,8 @@ def no_answer_error(observed: Observation) -> CtlError:
             "forbidden": CREDENTIALS_HINT,
             "other_cluster": _ANOTHER,
         }
-        own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
+        own = next((error.hint for error in errors if error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
-        return CtlError(refused, "; ".join(dict.fromkeys(detail for _code, detail in errors)), hint=hint)
-    reasons = [(node.error.detail, node.error.hint) for node in silent if node.error]
+        return CtlError(refused, "; ".join(dict.fromkeys(details)), hint=hint)
+    reasons = [(error.detail, error.hint) for error in errors]
     return no_node_answers(reasons, check_with=Command("context list"))

@@ -15,7 +15,7 @@ import typer
 from raft_engine.commands.program import make_parser
 from raftctl.cli.app import whole_tree
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.cli.reference import arguments_of, options_of
+from raftctl.cli.reference import help_records
 from raftctl.command_table import PANELS, PREFERRED, example_of
 from raftctl.commands.options import GLOBAL_PANEL
 
@@ -59,7 +59,7 @@ def _raftctl() -> Iterator[str]:
     context = root.make_context("raftctl", ["version"])
     yield from _head("raftctl", "operate a Raft cluster", "COMMAND [OPTIONS]")
     yield from [".SH DESCRIPTION", "Exit status 0 means that the effect was observed."]
-    yield from [".SH COMMON OPTIONS", *_entries(options_of(root, context, GLOBAL_PANEL))]
+    yield from [".SH COMMON OPTIONS", *_entries(help_records(root, context, "option", GLOBAL_PANEL))]
     for panel in PANELS:
         yield f".SH {panel.upper()}"
         for name in root.list_commands(context):
@@ -75,7 +75,7 @@ def _commands(name: str, command: Any, context: Any) -> Iterator[str]:
         own = typer.Context(command, info_name=name, parent=context)
         usage = " ".join(command.collect_usage_pieces(own))
         yield from [f".SS {_plain(f'raftctl {name} {usage}')}", _plain(command.help)]
-        yield from _entries([*arguments_of(command, own), *options_of(command, own, None)])
+        yield from _entries([*help_records(command, own, "argument"), *help_records(command, own, "option")])
         yield from [".PP", "Example:", ".PP", ".nf", f".RS 4\n{_plain(example_of(name))}\n.RE", ".fi"]
     for sub, subcommand in getattr(command, "commands", {}).items():
         yield from _commands(f"{name} {sub}", subcommand, context)

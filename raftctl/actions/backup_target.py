@@ -122,13 +122,18 @@ class Target:
         Raises:
             OSError: The directory cannot be read.
         """
-        found, now = self.backups(cluster), dt.datetime.now(dt.UTC)
+        found = self.backups(cluster)
         stored = found.pop(cluster_id, [])
+        forgotten = [each.path for other, some in found.items() if forget and other.startswith(forget) for each in some]
+        return [*self._expired(stored, keep, saved, current=current), *forgotten]
+
+    def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
+        """Return the backups that `keep` gives up. If no backup is `saved` yet, the planned one counts as the latest."""
+        now = dt.datetime.now(dt.UTC)
         if saved is None and stored:
             about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
-            stored.append(Stored(self.path, about))
-        forgotten = [each.path for other, some in found.items() if forget and other.startswith(forget) for each in some]
-        return [*keep.expired(stored, saved or self.path, now, self._is_intact), *forgotten]
+            stored = [*stored, Stored(self.path, about)]
+        return keep.expired(stored, saved or self.path, now, self._is_intact)
 
     def _is_intact(self, path: Path) -> bool:
         if path not in self._intact:

@@ -214,76 +214,67 @@ def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: S
     return survey(session, [address for address in around if not _overlap([address], members)], others)
 
 
-class BackupUpload:
-    """Uploads the backup of a plan to the plan's first node."""
+def upload_backup(session: Session, plan: RestorePlan) -> Observation:
+    """Upload the backup if necessary, and return an observation of the new cluster once it has a leader.
 
-    def __init__(self, session: Session, plan: RestorePlan) -> None:
-        self._session = session
-        self._plan = plan
-        self._file = plan.file
-        self._node = plan.first
+    Raises:
+        CtlError: The upload fails, the node creates a different cluster than planned, or no leader
+            appears in time.
+    """
+    if not plan.has_begun:
+        with plan.file.open("rb") as file:
+            cluster_id = _send(session, plan, file)
+        if cluster_id != plan.cluster_id:
+            message = f"node {plan.first} was emptied again during the restore, and then created cluster {cluster_id[:8]} from the backup"
+            raise CtlError("precondition_failed", message, hint="repeat this command to continue with that cluster")
+    observed = session.observe()
+    while observed.leader is None:
+        if not session.deadline.again():
+            raise CtlError(
+                "not_observed", f"node {plan.first} has the backup, but is not the leader yet", hint=see("status")
+            )
+        observed = session.observe(last=observed)
+    session.changes.seen()
+    return observed
 
-    def run(self) -> Observation:
-        """Upload the backup if necessary, and return an observation of the new cluster once it has a leader.
 
-        Raises:
-            CtlError: The upload fails, the node creates a different cluster than planned, or no leader
-                appears in time.
-        """
-        if not self._plan.has_begun:
-            with self._file.open("rb") as file:
-                cluster_id = self._send(file)
-            if cluster_id != self._plan.cluster_id:
-                message = f"node {self._node} was emptied again during the restore, and then created cluster {cluster_id[:8]} from the backup"
-                raise CtlError("precondition_failed", message, hint="repeat this command to continue with that cluster")
-        observed = self._session.observe()
-        while observed.leader is None:
-            if not self._session.deadline.again():
-                raise CtlError(
-                    "not_observed", f"node {self._node} has the backup, but is not the leader yet", hint=see("status")
-                )
-            observed = self._session.observe(last=observed)
-        self._session.changes.seen()
-        return observed
-
-    def _send(self, file: BinaryIO) -> str:
-        size = file.seek(0, 2)
-        file.seek(max(size - _CHECKSUM_BYTES, 0))
-        checksum, offset, data = file.read(), 0, b""
-        if checksum != self._plan.checksum:
-            raise usage(f"{self._file} has changed since it was read; nothing was sent", "repeat this command")
-        with self._session.output.progress("sending the backup") as bar:
-            while True:
-                reply = self._part(checksum, size, offset, data)
-                if reply.cluster_id is not None:
-                    bar.finish()
-                    return reply.cluster_id
-                offset = reply.received_bytes
-                if offset:
-                    bar.update(offset, size, "bytes sent")
-                file.seek(offset)
-                data = file.read(_PART_BYTES)
-
-    def _part(self, checksum: bytes, size: int, offset: int, data: bytes) -> NewClusterReply:
-        """Send a part, and retry while the node is unreachable. That is safe, as the node knows what it
-        has received.
-        """
-        is_last = offset + len(data) == size
+def _send(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
+    size = file.seek(0, 2)
+    file.seek(max(size - _CHECKSUM_BYTES, 0))
+    offset, data = 0, b""
+    if file.read() != plan.checksum:
+        raise usage(f"{plan.file} has changed since it was read; nothing was sent", "repeat this command")
+    with session.output.progress("sending the backup") as bar:
         while True:
-            try:
-                return self._session.engine.begin_with_backup(
-                    self._node,
-                    checksum=checksum,
-                    size_bytes=size,
-                    offset=offset,
-                    data=data,
-                    wait_s=_CHECK_WAIT_S if is_last else 0.0,
-                )
-            except CtlError as error:
-                if error.code == "fatal":  # such as a full disk
-                    hint = Advice(error.hint.under("on its machine"), "then repeat this command")
-                    raise CtlError(
-                        "fatal", f"the restore failed on node {self._node}: {error.message}", hint=hint
-                    ) from error
-                if not error.is_transient or not self._session.deadline.again(_RETRY_S):
-                    raise
+            reply = _part(session, plan, size, offset, data)
+            if reply.cluster_id is not None:
+                bar.finish()
+                return reply.cluster_id
+            offset = reply.received_bytes
+            if offset:
+                bar.update(offset, size, "bytes sent")
+            file.seek(offset)
+            data = file.read(_PART_BYTES)
+
+
+def _part(session: Session, plan: RestorePlan, size: int, offset: int, data: bytes) -> NewClusterReply:
+    """Send a part, and retry while the node is unreachable. That is safe, as the node knows what it
+    has received.
+    """
+    is_last = offset + len(data) == size
+    while True:
+        try:
+            return session.engine.begin_with_backup(
+                plan.first,
+                checksum=plan.checksum,
+                size_bytes=size,
+                offset=offset,
+                data=data,
+                wait_s=_CHECK_WAIT_S if is_last else 0.0,
+            )
+        except CtlError as error:
+            if error.code == "fatal":  # such as a full disk
+                hint = Advice(error.hint.under("on its machine"), "then repeat this command")
+                raise CtlError("fatal", f"the restore failed on node {plan.first}: {error.message}", hint=hint) from error
+            if not error.is_transient or not session.deadline.again(_RETRY_S):
+                raise

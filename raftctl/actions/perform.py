@@ -49,7 +49,10 @@ def approve(session: Session, *plans: Plan) -> bool:
     """
     judged = _judged(session, plans)
     if session.flags.dry_run:
-        _show_plans(session, judged)
+        print_plans(session, judged)
+        _check_roles(session, judged)
+        for plan in judged:
+            enforce(plan.findings, plan.what)
         return False
     for plan in judged:
         error = refusal(plan.findings, plan.what)
@@ -319,15 +322,3 @@ def print_plans(session: Session, plans: Sequence[Plan], names: Sequence[object]
     view.append("Nothing was done: --dry-run.")
     names = names or [plan.node for plan in plans if plan.node is not None]
     session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=names)
-
-
-def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
-    """Print the plans.
-
-    Raises:
-        CtlError: A rule refuses one of the plans.
-    """
-    print_plans(session, plans)
-    _check_roles(session, plans)
-    for plan in plans:
-        enforce(plan.findings, plan.what)

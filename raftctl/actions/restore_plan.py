@@ -225,7 +225,8 @@ class Planner:
 
     def _present(self) -> Iterator[Row]:
         """Yield the chosen keys as the cluster has them now, in order."""
-        rows = self._present_by_name() if self._request.only else self._present_below_prefix()
+        below_prefix = (Row(*row) for page in pages(self._session, self._request.prefix, "rows") for row in page.rows)
+        rows = self._present_by_name() if self._request.only else below_prefix
         return (row for row in rows if self._request.selects(row.key))
 
     def _present_by_name(self) -> Iterator[Row]:
@@ -233,9 +234,6 @@ class Planner:
             self._session.deadline.restart()
             if (found := read_key(self._session, key)) is not None:
                 yield Row(key, found.value, found.revision)
-
-    def _present_below_prefix(self) -> Iterator[Row]:
-        return (Row(*row) for page in pages(self._session, self._request.prefix, "rows") for row in page.rows)
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:

@@ -132,7 +132,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
         now = after.leader
         acked = [
             node_id
-            for node_id, target in ((now.replication or {}).items() if now is not None else ())
+            for node_id, target in after.targets.items()
             if target.last_ack_ms_ago is not None and target.last_ack_ms_ago < since_s * 1000
         ]
         enough = now is not None and len({*acked, now.node_id} & {*after.membership.voters}) >= after.quorum.needed
@@ -141,7 +141,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
     return Action(
         name="heartbeat",
         what=f"send a heartbeat in cluster {observed.cluster}",
-        node=leader.node_id if leader is not None else None,
+        node=observed.leader_id,
         requested=requests.Heartbeat(),
         tier=Tier.MILD,
         cluster=observed.cluster,
@@ -286,7 +286,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
     action = Action(
         name="transfer_leader",
         what=f"transfer leadership of cluster {observed.cluster} to node {to}",
-        node=leader.node_id if leader is not None else None,
+        node=observed.leader_id,
         requested=requests.TransferLeader(to),
         tier=Tier.MODERATE,
         cluster=observed.cluster,
@@ -335,7 +335,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         what=f"allow node {to} of cluster {observed.cluster} to rejoin with less data"
         if allow
         else f"revoke the permission of node {to} of cluster {observed.cluster} to rejoin with less data",
-        node=leader.node_id if leader is not None else None,
+        node=observed.leader_id,
         requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
         has_work=seen(observed) is None,
@@ -404,7 +404,7 @@ def left_out(observed: Observation, later: Command) -> list[LeftOut]:
             continue
         if report.status is not None and not report.status.stopped:
             continue
-        detail = report.error.detail if report.error is not None else "no answer"
+        detail = report.why_no_status
         silent = f"was not polled ({detail})" if report.is_unknown else f"does not answer ({detail})"
         silent = report.silence if report.is_misplaced else silent
         why = silent if report.status is None else "has a stopped engine"

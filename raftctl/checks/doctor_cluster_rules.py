@@ -160,10 +160,6 @@ def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
 
 
-def _one_cluster(facts: DoctorInput) -> Iterator[Diagnosis]:
-    yield from _misplaced(facts, "other_cluster", SUPERSEDED)
-
-
 def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a cluster that has lost its data.
 
@@ -175,10 +171,6 @@ def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
         fix = Advice(RESTORE_ALL, "if an empty cluster is intended", Command("context use", facts.context))
         yield Diagnosis(Severity.WARN, evidence, fix)
-
-
-def _one_node_per_id(facts: DoctorInput) -> Iterator[Diagnosis]:
-    yield from _misplaced(facts, "duplicate_id")
 
 
 def _misplaced(facts: DoctorInput, *codes: str) -> Iterator[Diagnosis]:
@@ -306,9 +298,9 @@ RULES: Final[Mapping[str, Rule]] = {
     "tolerance": _tolerance,
     "odd-voters": _odd_voters,
     "config-settled": _config_settled,
-    "one-cluster": _one_cluster,
+    "one-cluster": lambda facts: _misplaced(facts, "other_cluster", SUPERSEDED),
     "data-kept": _data_kept,
-    "one-node-per-id": _one_node_per_id,
+    "one-node-per-id": lambda facts: _misplaced(facts, "duplicate_id"),
     "strangers": _non_members,
     "term-churn": _term_churn,
     "unfinished-runs": _unfinished_runs,

@@ -59,22 +59,12 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
 def others_healthy(observed: Observation, target: int) -> Finding:
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
     contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
-    parts: list[str] = []
-    ill = 0
-    for node_id in other_voters(observed, target):
-        word, well = _health(observed, node_id, contact_ms)
-        parts.append(f"node {node_id} {word}")
-        ill += not well
+    health = {node_id: _health(observed, node_id, contact_ms) for node_id in other_voters(observed, target)}
+    measured = ", ".join(f"node {node_id} {word}" for node_id, (word, _well) in health.items()) or "no other voter"
+    all_well = all(well for _word, well in health.values())
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
-    hint = "" if not ill else "if a quorum of the other voters is enough for you, add --override others-healthy"
-    return finding(
-        "others-healthy",
-        ill == 0 and bool(parts),
-        ", ".join(parts) or "no other voter",
-        threshold,
-        hint=hint,
-        overridable=True,
-    )
+    hint = "" if all_well else "if a quorum of the other voters is enough for you, add --override others-healthy"
+    return finding("others-healthy", all_well and bool(health), measured, threshold, hint=hint, overridable=True)
 
 
 def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
@@ -113,8 +103,7 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
             found.append(f"node {status.node_id} is recovering")
         if not status.is_started:
             found.append(f"node {status.node_id} is {status.bootstrap_state}")
-    leader = observed.leader
-    for node_id, replication in (leader.replication or {}).items() if leader is not None else ():
+    for node_id, replication in observed.targets.items():
         if node_id != target and replication.revert_armed:
             found.append(f"node {node_id} is allowed to rejoin with less data")
         if node_id not in {target, *lost} and replication.state == Flow.REVERTED:

@@ -88,14 +88,11 @@ def _identity(observed: Observation, target: int) -> Finding:
     if is_older_copy(observed, status) or (observed.is_new_incarnation(status) and must_retire(observed, status)):
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
         return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
-    fresh = not status.is_started or (bool(incarnations) and status.incarnation not in incarnations)
+    fresh = not status.is_started or observed.is_new_incarnation(status)
     hint = Advice()
     if fresh and incarnations:
         hint = for_new_incarnation(observed, target).under("its data directory is new")
-    same_cluster = observed.view is not None and (status.cluster, status.cluster_id) == (
-        observed.view.cluster,
-        observed.view.cluster_id,
-    )
+    same_cluster = (status.cluster, status.cluster_id) == (observed.cluster, observed.cluster_id)
     holds = same_cluster and status.is_started and status.incarnation in incarnations
     return finding("identity", holds, measured, threshold, hint=hint)
 

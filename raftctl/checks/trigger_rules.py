@@ -47,10 +47,8 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     """
 
     def order(node: int) -> tuple[object, ...]:
-        status, is_ready = (
-            observed.status(node),
-            observed.replication(node) is None or not observed.why_behind(node, LAG_MAX),
-        )
+        status = observed.status(node)
+        is_ready = observed.replication(node) is None or not observed.why_behind(node, LAG_MAX)
         return rank(node, is_ready, status.fitness if status is not None else 0, observed.lag(node) or 0)
 
     return min(voters, key=order)

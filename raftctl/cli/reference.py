@@ -72,7 +72,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""
-    yield from _listed(options_of(root, context, GLOBAL_PANEL))
+    yield from _listed(help_records(root, context, "option", GLOBAL_PANEL))
 
 
 def _exit_codes() -> Iterator[str]:
@@ -92,9 +92,11 @@ def _former_names() -> Iterator[str]:
 def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     own = typer.Context(command, info_name=name, parent=context)
     yield from [f"### {name}", "", command.help.strip(), ""]
-    times = [record for record in options_of(command, own, GLOBAL_PANEL) if record[0].startswith(f"--{TIMEOUT_NAME} ")]
-    parts = [record for record in times if record[1] not in USUAL_TIMEOUT_HELP]
-    yield from _listed([*arguments_of(command, own), *options_of(command, own, None), *parts])
+    common = help_records(command, own, "option", GLOBAL_PANEL)
+    timeout = [
+        (left, text) for left, text in common if left.startswith(f"--{TIMEOUT_NAME} ") and text not in USUAL_TIMEOUT_HELP
+    ]
+    yield from _listed([*help_records(command, own, "argument"), *help_records(command, own, "option"), *timeout])
     if example_of(name) != f"raftctl {name}":
         yield from [f"Example: `{example_of(name)}`", ""]
 
@@ -106,20 +108,12 @@ def without_notation(record: tuple[str, str]) -> tuple[str, str]:
     return re.sub(r" <[^<>]+>$", "", name), re.sub(rf"\s*\[{bounds}]|{bounds}; |; {bounds}", "", text)
 
 
-def arguments_of(command: Any, context: Any) -> list[tuple[str, str]]:
+def help_records(command: Any, context: Any, kind: str, panel: str | None = None) -> list[tuple[str, str]]:
+    """Return the name and the help of each `argument` or `option` in a panel."""
     return [
         without_notation(record)
         for parameter in command.get_params(context)
-        if parameter.param_type_name == "argument" and (record := parameter.get_help_record(context)) is not None
-    ]
-
-
-def options_of(command: Any, context: Any, panel: str | None) -> list[tuple[str, str]]:
-    return [
-        without_notation(record)
-        for parameter in command.get_params(context)
-        if parameter.param_type_name == "option"
-        and getattr(parameter, "rich_help_panel", None) == panel
+        if (parameter.param_type_name, getattr(parameter, "rich_help_panel", None)) == (kind, panel)
         and parameter.name != "help"
         and (record := parameter.get_help_record(context)) is not None
     ]

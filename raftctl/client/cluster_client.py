@@ -41,7 +41,7 @@ from raftctl.cluster import models
 from raftctl.cluster.models import Address, EngineRun, Expect, LogId, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import CtlError, ignoring
+from raftctl.errors import CtlError, ignoring, or_error
 
 T = TypeVar("T")
 
@@ -135,8 +135,11 @@ class HttpClusterClient:
         def ask(node: int) -> Reply:
             return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
 
+        replies = ask_each(ask, nodes).items()
         # decoded here: the first use of a type by msgspec is not thread-safe
-        return {node: _or_error(reply, kind, urls[node]) for node, reply in ask_each(ask, nodes).items()}
+        return {
+            node: one if isinstance(one, CtlError) else or_error(decoded, one, kind, urls[node]) for node, one in replies
+        }
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""
@@ -205,7 +208,7 @@ class HttpClusterClient:
 
     def init(self, members: Mapping[int, Address], *, wait_s: float) -> models.ActionReply:
         """Form the cluster, through the first endpoint that is a member."""
-        body = {"members": {str(node_id): msgspec.to_builtins(address) for node_id, address in members.items()}}
+        body = {"members": dict(members)}
         path = f"/v1/init?wait={_duration(wait_s)}"
         places = {host_and_port(address.management) for address in members.values()}
         url = next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
@@ -243,14 +246,9 @@ class HttpClusterClient:
         With `expect_run`, the node refuses the wipe if its engine has run again since that run. No barrier
         covers the entries that the node acknowledged in a later run.
         """
-        body: dict[str, object] = {
-            "confirm_node": node,
-            "confirm_cluster": cluster,
-            "recover_until": msgspec.to_builtins(recover_until),
-            "reason": reason,
-        }
+        body = {"confirm_node": node, "confirm_cluster": cluster, "recover_until": recover_until, "reason": reason}
         if expect_run is not None:
-            body["expect_life"] = msgspec.to_builtins(expect_run)
+            body["expect_life"] = expect_run
         return self._call(node, "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
 
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
@@ -501,15 +499,6 @@ def _no_answer(silent: Sequence[CtlError]) -> CtlError:
     return no_node_answers([(error.message, error.hint) for error in silent], check_with=Command("status"))
 
 
-def _or_error(reply: Reply | CtlError, kind: type[T], url: str) -> T | CtlError:
-    if isinstance(reply, CtlError):
-        return reply
-    try:
-        return decoded(reply, kind, url)
-    except CtlError as error:
-        return error
-
-
 def _unix_time(date: str) -> float | None:
     """Return the time of an HTTP date (RFC 9110, 5.6.7: the preferred format)."""
     try:
@@ -519,7 +508,7 @@ def _unix_time(date: str) -> float | None:
 
 
 def _expectation(expect: Expect | None) -> dict[str, object]:
-    return {} if expect is None else {"expect": msgspec.to_builtins(expect)}
+    return {} if expect is None else {"expect": expect}
 
 
 def _condition(revision: int | None, *, create: bool) -> dict[str, str]:

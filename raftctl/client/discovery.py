@@ -42,7 +42,7 @@ from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import IS_IT_THERE, CtlError
+from raftctl.errors import IS_IT_THERE, CtlError, or_error
 from raftctl.text import printable
 
 Answer = tuple[NodeStatus, Mapping[str, object]] | tuple[CtlError, None]
@@ -320,12 +320,7 @@ class Discovery:
         return {url: answers[url.rstrip("/")][0] for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
-        if url in self._closed:
-            return self._closed[url]
-        try:
-            return self._http.send("GET", url, within_s=within_s)
-        except CtlError as error:
-            return error
+        return self._closed.get(url) or or_error(self._http.send, "GET", url, within_s=within_s)
 
     def _answer(self, reply: Reply | CtlError, url: str) -> Answer:
         """Return the status in a reply, and the raw document.
@@ -346,7 +341,7 @@ class Discovery:
         def address(one: Address) -> Address:
             return msgspec.structs.replace(one, management=self._http.as_asked(one.management))
 
-        if not self._http.always_tls:
+        if not self._http.tls.always:
             return status
         nodes = {node_id: address(one) for node_id, one in status.membership.nodes.items()}
         membership = msgspec.structs.replace(status.membership, nodes=nodes)

@@ -7,11 +7,13 @@ may have taken effect.
 from __future__ import annotations
 
 import functools
+import math
 import ssl
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote
 
@@ -50,52 +52,42 @@ class NoTimeLeftError(CtlError):
         super().__init__("unreachable", message, hint=f"use a longer {option}")
 
 
+@dataclass(kw_only=True, repr=False)
 class Http:
     """Sends the HTTP requests of one command.
 
-    `read_only` is set for `--dry-run`: any request but a GET is then a bug, and is not sent. `poll_timeout_s`
-    is the timeout of a status poll of several nodes; with None, polls use the request timeout.
+    `read_only` is set for `--dry-run`: any request but a GET is then a bug, and is not sent. `poll_limit_s`
+    is the timeout of a status poll of several nodes; by default, polls use the request timeout.
     `has_longer_timeout` says whether a request gets more time than a poll. No request starts or lasts beyond
     `deadline`.
     """
 
-    def __init__(
-        self,
-        *,
-        request_timeout_s: float,
-        poll_timeout_s: float | None = None,
-        deadline: Deadline | None = None,
-        token: str | None = None,
-        tls: Tls = NO_TLS_FILES,
-        read_only: bool = False,
-        verbose: bool = False,
-        changes: UnconfirmedChanges | None = None,
-    ) -> None:
-        self._request_timeout_s = request_timeout_s
-        self.deadline = deadline or Deadline(0.0)
-        self._poll_timeout_s = min(poll_timeout_s or request_timeout_s, request_timeout_s)
-        self.has_longer_timeout = self._poll_timeout_s < request_timeout_s
-        self._token = token
-        self._tls = tls
+    request_timeout_s: float
+    poll_limit_s: float = math.inf
+    deadline: Deadline = field(default_factory=lambda: Deadline(0.0))
+    token: str | None = None
+    tls: Tls = NO_TLS_FILES
+    read_only: bool = False
+    verbose: bool = False
+    changes: UnconfirmedChanges = field(default_factory=UnconfirmedChanges)
+
+    def __post_init__(self) -> None:
+        self.has_longer_timeout = self.poll_limit_s < self.request_timeout_s
         self._stamps: object = None
         """The stamps of the certificate files in use, by which a replaced file is detected."""
-        self._read_only = read_only
-        self._verbose = verbose
-        self._changes = changes or UnconfirmedChanges()
-        self._transport = Transport(direct=tls.direct)
-        self.always_tls = tls.always
+        self._transport = Transport(direct=self.tls.direct)
         self.cluster = ""
         """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
     @property
     def poll_timeout_s(self) -> float:
         """The timeout of a status poll. It is at most half of the time left, because another request follows the poll."""
-        return min(self._poll_timeout_s, self.deadline.left_s / 2)
+        return min(self.poll_limit_s, self.full_timeout_s)
 
     @property
     def full_timeout_s(self) -> float:
         """Timeout of a status poll that the next step depends on."""
-        return min(self._request_timeout_s, self.deadline.left_s / 2)
+        return min(self.request_timeout_s, self.deadline.left_s / 2)
 
     @property
     def has_time(self) -> bool:
@@ -125,17 +117,17 @@ class Http:
             NoTimeLeftError: A GET had too little time. The error code is `unreachable`.
         """
         url = self.as_asked(url)
-        if self._read_only and method != "GET":
+        if self.read_only and method != "GET":
             raise CtlError("bug", f"a dry run was about to send {method} {url}; nothing was sent")
         left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
         all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
-        timeout_s = self._request_timeout_s if within_s is None else within_s
+        timeout_s = self.request_timeout_s if within_s is None else within_s
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
-        cut_by = self.deadline.option if timeout_s < _ENOUGH_S and left_s < self._request_timeout_s else None
+        cut_by = self.deadline.option if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s else None
         tls = None if is_plain(url) else self._context
-        track = self._changes.track(method, url)
+        track = self.changes.track(method, url)
         with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
             reply = self._transport.send(
                 method, url, all_headers, body or b"", connect_timeout_s=connect_timeout_s, timeout_s=timeout_s, tls=tls
@@ -163,7 +155,7 @@ class Http:
             seen.append(f"{printable(str(error))}, after")
             raise
         finally:
-            if self._verbose:
+            if self.verbose:
                 took_ms = (time.monotonic() - begun) * 1000
                 sys.stderr.write(f"{method} {url} -> {seen[0] if seen else 'interrupted, after'} {took_ms:.0f} ms\n")
 
@@ -171,13 +163,13 @@ class Http:
         all_headers = {**_OURS, **(headers or {})}
         if self.cluster and not url.endswith(_POLLS):
             all_headers["x-raft-cluster"] = self.cluster
-        if self._token is not None and not url.endswith(_PROBE):
-            all_headers["authorization"] = f"Bearer {self._token}"
+        if self.token is not None and not url.endswith(_PROBE):
+            all_headers["authorization"] = f"Bearer {self.token}"
         return all_headers
 
     def _audit_headers(self, url: str) -> dict[str, str]:
         """Return the headers that the node writes into its audit log together with the change."""
-        changes = self._changes
+        changes = self.changes
         fields = {
             "reason": changes.reason,
             "run": changes.run,
@@ -202,7 +194,7 @@ class Http:
         tls = None if is_plain(url) else self._context
         with self._translated_errors("GET", url), self._shown("GET", url) as seen:
             yield from self._transport.stream(
-                url, self._headers(url, headers), connect_timeout_s=self._request_timeout_s, silent_s=silent_s, tls=tls
+                url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
             )
             seen.append("the stream ended, after")
 
@@ -220,12 +212,12 @@ class Http:
 
     @functools.cached_property
     def _context(self) -> ssl.SSLContext:
-        self._stamps = stamps_of(self._tls)
-        return context_of(self._tls)
+        self._stamps = stamps_of(self.tls)
+        return context_of(self.tls)
 
     def as_asked(self, url: str) -> str:
         """Return a URL as requests use it: with `https` if this client always uses TLS."""
-        return f"https{url[4:]}" if self.always_tls and is_plain(url) else url
+        return f"https{url[4:]}" if self.tls.always and is_plain(url) else url
 
     @contextmanager
     def _translated_errors(self, method: str, url: str, cut_by: str | None = None) -> Iterator[None]:
@@ -237,17 +229,17 @@ class Http:
         try:
             yield
         except (NotSentError, NoReplyError) as error:
-            if not is_plain(url) and (why := explained(error, url, self._tls)) is not None:
+            if not is_plain(url) and (why := explained(error, url, self.tls)) is not None:
                 self._reload_changed_files()
                 raise why from error
             raise _translated(error, method, url, cut_by) from error
 
     def _reload_changed_files(self) -> None:
         """Reload the TLS files if they have changed, because a long command can outlive a certificate or a CA."""
-        stamps = stamps_of(self._tls)
+        stamps = stamps_of(self.tls)
         if stamps != self._stamps:
             with suppress(CtlError):  # the new files may be only partly copied
-                self._context = context_of(self._tls)
+                self._context = context_of(self.tls)
                 self._stamps = stamps
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from raftctl.client.transport import in_background
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, or_error
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -80,10 +80,4 @@ def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
 def ask_each(ask: Callable[[T], R], items: Sequence[T]) -> dict[T, R | CtlError]:
     """Return the result of each item, or its error."""
 
-    def or_error(item: T) -> R | CtlError:
-        try:
-            return ask(item)
-        except CtlError as error:
-            return error
-
-    return dict(zip(items, call_all(or_error, items), strict=True))
+    return dict(zip(items, call_all(lambda item: or_error(ask, item), items), strict=True))

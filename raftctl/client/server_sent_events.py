@@ -51,9 +51,8 @@ def _lines(pieces: Iterable[bytes]) -> Iterator[bytes]:
     rest = bytearray()
     for piece in pieces:
         rest += piece
-        *whole, last = rest.split(b"\n")
+        *whole, rest = rest.split(b"\n")
         for line in whole:
             yield bytes(line).removesuffix(b"\r")
-        rest = bytearray(last)
         if len(rest) > LINE_BYTES_MAX:
             raise ValueError(f"a line of the stream is longer than {LINE_BYTES_MAX} bytes")

@@ -17,6 +17,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
@@ -158,28 +159,26 @@ def _close_all(pools: Mapping[Any, httpx.HTTPTransport]) -> None:
         pool.close()
 
 
+@dataclass
 class _Exchange(Generic[T]):
     """One request. The object follows httpx's `trace` events to know whether sending has begun."""
 
-    def __init__(
-        self,
-        transport: Transport,
-        url: str,
-        tls: ssl.SSLContext | None,
-        connect_timeout_s: float,
-        timeout_s: float,
-        *,
-        only_handshake: bool = False,
-    ) -> None:
-        place = host_and_port(url)
+    transport: Transport
+    """The exchange keeps the transport alive, as its connections are closed when it is collected."""
+    url: str
+    tls: ssl.SSLContext | None
+    connect_timeout_s: float
+    timeout_s: float
+    only_handshake: bool = False
+
+    def __post_init__(self) -> None:
+        place = host_and_port(self.url)
         if place is None:
             raise NotSentError("not the URL of an endpoint")
-        self._transport = transport  # keeps the transport alive, as its connections are closed when it is collected
-        self._url, self._host = url, place[0]
-        self._proxy = None if tls is None or transport.direct else proxy_for(*place)
-        self._pool = transport.pool(tls, self._proxy)
-        self._connect_timeout_s, self._timeout_s = min(connect_timeout_s, timeout_s), timeout_s
-        self._only_handshake = only_handshake
+        self._host = place[0]
+        self._proxy = None if self.tls is None or self.transport.direct else proxy_for(*place)
+        self._pool = self.transport.pool(self.tls, self._proxy)
+        self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
         self._lock = threading.Lock()
         self._has_connected = self._has_sent = self.is_abandoned = False
         self.certificate = b""
@@ -195,18 +194,18 @@ class _Exchange(Generic[T]):
             except BaseException as error:  # noqa: BLE001 (raised in the caller)
                 result.set_exception(error)
 
-        ends_at = time.monotonic() + self._timeout_s
+        ends_at = time.monotonic() + self.timeout_s
         try:
             in_background(finish)
             with contextlib.suppress(TimeoutError):
-                return result.result(self._connect_timeout_s)
+                return result.result(self.connect_timeout_s)
             with self._lock:
                 if not self._has_sent:
                     self.is_abandoned = True
                     raise self._not_sent(None)
             with contextlib.suppress(TimeoutError):
                 return result.result(ends_at - time.monotonic())
-            raise NoReplyError(no_answer(self._timeout_s))
+            raise NoReplyError(no_answer(self.timeout_s))
         finally:
             self.is_abandoned = True
 
@@ -217,10 +216,10 @@ class _Exchange(Generic[T]):
         for name, value in headers.items():
             if not (value.isascii() and value.isprintable()):  # httpx's own error would show the value, perhaps a token
                 raise NotSentError(f"the value of {name} is not allowed in a header")
-        timeout = httpx.Timeout(self._timeout_s, connect=self._connect_timeout_s).as_dict()
+        timeout = httpx.Timeout(self.timeout_s, connect=self.connect_timeout_s).as_dict()
         fields = {name: value.strip() for name, value in headers.items()} | {"accept-encoding": "identity"}
         request = httpx.Request(
-            method, self._url, headers=fields, content=body, extensions={"timeout": timeout, "trace": self._trace}
+            method, self.url, headers=fields, content=body, extensions={"timeout": timeout, "trace": self._trace}
         )
         try:
             response = self._pool.handle_request(request)
@@ -248,7 +247,7 @@ class _Exchange(Generic[T]):
             _bracket_ipv6(info["request"])
         elif event.endswith("send_request_headers.started"):
             with self._lock:
-                if self.is_abandoned or self._only_handshake:
+                if self.is_abandoned or self.only_handshake:
                     raise NotSentError("abandoned")
                 self._has_sent = True
 
@@ -266,13 +265,13 @@ class _Exchange(Generic[T]):
             is_timeout = isinstance(error, httpx.TimeoutException)
             if is_early or (self._has_connected and not self._has_sent):
                 raise self._not_sent(None if is_timeout else error) from error
-            raise NoReplyError(no_answer(self._timeout_s) if is_timeout else self._reason(error)) from error
+            raise NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error)) from error
 
     def _not_sent(self, error: Exception | None) -> NotSentError:
         """Return why the request was not sent. `error` is None after a timeout."""
         via = "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
         if error is None:
-            return ConnectTimeoutError(f"no connection in {_seconds(self._connect_timeout_s)} s{via}")
+            return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{via}")
         if isinstance(cause := cause_of(error), socket.gaierror) and not via:
             return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
         return NotSentError(self._reason(error) + via)

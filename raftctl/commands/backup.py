@@ -25,7 +25,7 @@ from raftctl.advice import DIR, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.etcd import verify_snapshot
-from raftctl.commands.options import BackupArgument, node_option
+from raftctl.commands.options import BackupArgument, after_option, node_option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -245,9 +245,7 @@ def list_keys(
     session: Session,
     file: BackupArgument,
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Show only keys with this prefix.")] = "",
-    after: Annotated[
-        int, typer.Option("--after", min=0, metavar="REVISION", help="Show only writes after this revision.")
-    ] = 0,
+    after: Annotated[int, after_option(help="Show only writes after this revision.")] = 0,
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
     wanted = typed_bytes(prefix)

@@ -8,11 +8,12 @@ from typing import Annotated, Final
 import typer
 
 from raftctl.actions.backup_file import require_file
-from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
+from raftctl.actions.new_cluster import choose_context, plan_restore, upload_backup
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, HOST, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
+from raftctl.commands.options import driver_option, member_option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import usage
@@ -32,18 +33,12 @@ def restore(
     file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The backup file.")] = None,
     member: Annotated[
         list[str] | None,
-        typer.Option(
-            "--member",
-            metavar="URL",
-            help="URL of an empty node, or ID=RAFT,URL; repeatable. The backup is sent to the first node.",
-        ),
+        member_option(help="URL of an empty node, or ID=RAFT,URL; repeatable. The backup is sent to the first node."),
     ] = None,
     from_survivor: Annotated[
         bool, typer.Option("--from-survivor", help="On etcd: after a lost quorum, restore from a surviving member.")
     ] = False,
-    driver: Annotated[
-        str | None, typer.Option("--driver", metavar="DRIVER", help="On etcd: how to stop and start the members.")
-    ] = None,
+    driver: Annotated[str | None, driver_option(help="On etcd: how to stop and start the members.")] = None,
     etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: the path of etcdutl.")] = None,
     bump_revision: Annotated[
         int | None,
@@ -75,7 +70,7 @@ def restore(
     if not approve(session, plan):
         return
     session.aim_at([address.management for address in members.values()], plan.cluster_id)
-    observed = BackupUpload(session, plan).run()
+    observed = upload_backup(session, plan)
     if plan.has_begun:
         session.output.warn(
             "nothing was restored this time: the cluster was already created from this backup, and keeps its later writes",

@@ -14,7 +14,7 @@ from raftctl.actions.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
 from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
 from raftctl.advice import Labelled
-from raftctl.commands.options import BackupArgument
+from raftctl.commands.options import BackupArgument, after_option
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
@@ -33,10 +33,7 @@ def restore_keys(
     delete_newer: Annotated[
         bool, typer.Option("--delete-newer", help="Delete selected keys that are not in the backup.")
     ] = False,
-    after: Annotated[
-        int | None,
-        typer.Option("--after", min=0, metavar="REVISION", help="Restore only keys written after REVISION."),
-    ] = None,
+    after: Annotated[int | None, after_option(help="Restore only keys written after REVISION.")] = None,
     missing: Annotated[bool, typer.Option("--missing", help="Restore only keys that are missing from the cluster.")] = False,
     deletions: Annotated[
         bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")

@@ -24,7 +24,7 @@ from raftctl.commands.credential_steps import (
     tell_to_deliver,
     to_apply,
 )
-from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
+from raftctl.commands.options import CertDirOption, DaysOption, RenewOption, days_option
 from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -194,9 +194,7 @@ def renew(
     names: Annotated[
         list[str] | None, typer.Argument(metavar="[NAME...]", help="A node (such as node-2) or a client; default: all.")
     ] = None,
-    days: Annotated[
-        int | None, typer.Option("--days", min=1, metavar="N", help="Days of validity; default: the same as before.")
-    ] = None,
+    days: Annotated[int | None, days_option(help="Days of validity; default: the same as before.")] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Renew the certificates of nodes and clients.

@@ -31,7 +31,7 @@ from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
-from raftctl.commands.options import CertDirOption
+from raftctl.commands.options import CertDirOption, days_option
 from raftctl.config.editing import add_context, change_context, check_name, use_context
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
@@ -64,13 +64,7 @@ def new(
     renew: Annotated[bool, typer.Option("--renew", hidden=True, help="The same as cert renew.")] = False,
     days: Annotated[
         int | None,
-        typer.Option(
-            "--days",
-            min=1,
-            max=36500,
-            metavar="N",
-            help="Days that the certificates are valid; default: 365 for a node, 90 for a client.",
-        ),
+        days_option(max=36500, help="Days that the certificates are valid; default: 365 for a node, 90 for a client."),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

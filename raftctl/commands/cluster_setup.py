@@ -17,7 +17,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.cluster.models import ActionReply, Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
-from raftctl.commands.options import NodeOption, OnlyNodeOption
+from raftctl.commands.options import NodeOption, OnlyNodeOption, member_option
 from raftctl.config.known_clusters import recall
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
@@ -32,11 +32,7 @@ def init(
     session: Session,
     member: Annotated[
         list[str] | None,
-        typer.Option(
-            "--member",
-            metavar="URL",
-            help="Management URL of a member, or ID=RAFT,URL; repeatable. Default: the nodes at the endpoints.",
-        ),
+        member_option(help="Management URL of a member, or ID=RAFT,URL; repeatable. Default: the nodes at the endpoints."),
     ] = None,
     abort: Annotated[bool, typer.Option("--abort", help="Cancel an init that never completed.")] = False,
 ) -> None:

@@ -20,6 +20,7 @@ from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, read_credentials
 from raftctl.advice import FILE, NAME, Advice, Command, Labelled
 from raftctl.commands.credential_steps import check_confirmed
+from raftctl.commands.options import to_file_option
 from raftctl.config.access_file import VERSION, AccessFile, read_access
 from raftctl.config.editing import add_context, change_context, check_name
 from raftctl.config.endpoint_url import endpoint_url
@@ -45,9 +46,7 @@ _KEY: Final = re.compile(r"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----[^-]+-----END [
 @timeout_means(None)
 def export(
     session: Session,
-    to: Annotated[
-        Path | None, typer.Option("--to", metavar="FILE", help="File to write; default: OWNER-CONTEXT.toml.")
-    ] = None,
+    to: Annotated[Path | None, to_file_option(help="File to write; default: OWNER-CONTEXT.toml.")] = None,
 ) -> None:
     """Write one file that gives a colleague access to the cluster.
 

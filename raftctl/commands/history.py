@@ -10,6 +10,7 @@ import typer
 
 from raftctl.actions.node_reports import Reports
 from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
+from raftctl.commands.options import kind_option, limit_option
 from raftctl.config.durations import parse_duration
 from raftctl.errors import usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -26,14 +27,10 @@ def history(
     session: Session,
     since: Annotated[str | None, typer.Option("--since", metavar="TIME", help="Only the last 30m, 12h, 7d, …")] = None,
     kind: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--kind", metavar="KIND", help="Kind of event to show: election, members, action or start; repeatable."
-        ),
+        list[str] | None, kind_option(help="Kind of event to show: election, members, action or start; repeatable.")
     ] = None,
     limit: Annotated[
-        int | None,
-        typer.Option("--limit", min=1, metavar="N", help=f"Show only the last N events; a table shows {_SHOWN} by default."),
+        int | None, limit_option(help=f"Show only the last N events; a table shows {_SHOWN} by default.")
     ] = None,
 ) -> None:
     """List elections, membership changes and operators' actions.

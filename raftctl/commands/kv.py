@@ -18,7 +18,7 @@ from raftctl.actions.key_requests import count_keys, pages, read_key, until_deci
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.client.interface import find_key
 from raftctl.cluster.models import WriteReply
-from raftctl.commands.options import ConsistencyOption, KeyArgument
+from raftctl.commands.options import ConsistencyOption, KeyArgument, if_revision_option, limit_option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import OutputFormat
@@ -42,9 +42,7 @@ def put(
     key: KeyArgument,
     value: Annotated[str | None, typer.Argument(metavar="[VALUE]", help="Value; - reads stdin.")] = None,
     file: Annotated[Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file.")] = None,
-    if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Write only if the key has this revision.")
-    ] = None,
+    if_revision: Annotated[int | None, if_revision_option(help="Write only if the key has this revision.")] = None,
     if_absent: Annotated[bool, typer.Option("--if-absent", help="Write only if the key does not exist.")] = False,
 ) -> None:
     """Write a value. It is durable on a quorum when the command returns."""
@@ -100,9 +98,7 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
 def list_keys(
     session: Session,
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="List only keys with this prefix.")] = "",
-    limit: Annotated[
-        int | None, typer.Option("--limit", min=1, metavar="N", help="Maximum number of keys; default: all.")
-    ] = None,
+    limit: Annotated[int | None, limit_option(help="Maximum number of keys; default: all.")] = None,
     count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
     consistency: ConsistencyOption = "linearizable",
 ) -> None:

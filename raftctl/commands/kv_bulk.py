@@ -24,6 +24,7 @@ from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.commands.kv import delete_one
+from raftctl.commands.options import if_revision_option, to_file_option
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
@@ -42,9 +43,7 @@ def delete(
     session: Session,
     key: Annotated[str | None, typer.Argument(metavar="[KEY]")] = None,
     prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix.")] = None,
-    if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Delete only if the key has this revision.")
-    ] = None,
+    if_revision: Annotated[int | None, if_revision_option(help="Delete only if the key has this revision.")] = None,
 ) -> None:
     """Delete a key, or all keys with a prefix.
 
@@ -101,9 +100,7 @@ def delete(
 def export(
     session: Session,
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Export only keys with this prefix.")] = "",
-    to: Annotated[
-        Path | None, typer.Option("--to", metavar="FILE", help="File to create; default: standard output.")
-    ] = None,
+    to: Annotated[Path | None, to_file_option(help="File to create; default: standard output.")] = None,
 ) -> None:
     """Write keys and values as lines of JSON, for kv import.
 

@@ -14,7 +14,7 @@ from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.member_addresses import ask_member
-from raftctl.commands.options import NodeArgument
+from raftctl.commands.options import NodeArgument, driver_option
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
@@ -68,12 +68,10 @@ def rolling_restart(
     ] = None,
     driver: Annotated[
         str | None,
-        typer.Option(
-            "--driver",
-            metavar="DRIVER",
+        driver_option(
             help="How to restart each node. The driver http restarts only the engine, which reads node.toml again. "
             "The drivers ssh, local, command and manual restart the process, "
-            "as an upgrade requires. Default: from the context, else http (manual on etcd).",
+            "as an upgrade requires. Default: from the context, else http (manual on etcd)."
         ),
     ] = None,
     reboot: Annotated[

@@ -10,7 +10,7 @@ import copy
 import functools
 import inspect
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -20,7 +20,7 @@ from raftctl.advice import Command, see
 from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
 from raftctl.config.node_number import parse_number
-from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
+from raftctl.config.settings import Flags
 from raftctl.deadline import timeout_meaning_of
 from raftctl.errors import usage, without_passwords
 from raftctl.session import Invocation, TypedNode
@@ -35,6 +35,17 @@ def node_option(text: str, name: str = NODE_OPTION) -> Any:
     """Return the declaration of an option that names a node, with the help `text`."""
     return typer.Option(name, min=1, metavar="N", help=text, autocompletion=complete_nodes)
 
+
+# Options that several commands have, each with a help of its own.
+after_option = functools.partial(typer.Option, "--after", min=0, metavar="REVISION")
+days_option = functools.partial(typer.Option, "--days", min=1, metavar="N")
+dir_option = functools.partial(typer.Option, "--dir", metavar="DIR")
+driver_option = functools.partial(typer.Option, "--driver", metavar="DRIVER")
+if_revision_option = functools.partial(typer.Option, "--if-revision", min=1, metavar="N")
+kind_option = functools.partial(typer.Option, "--kind", metavar="KIND")
+limit_option = functools.partial(typer.Option, "--limit", min=1, metavar="N")
+member_option = functools.partial(typer.Option, "--member", metavar="URL")
+to_file_option = functools.partial(typer.Option, "--to", metavar="FILE")
 
 OnlyNodeOption = Annotated[int | None, node_option("Only this node; default: all.")]
 NodeOption = Annotated[int | None, node_option("Node id; default: the leader.")]
@@ -53,26 +64,15 @@ AllContextsOption = Annotated[bool, typer.Option("--all-contexts", help="Show on
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY")]
 ConsistencyOption = Annotated[str, typer.Option("--consistency", metavar="LEVEL", help="linearizable, lease or stale.")]
 DirOption = Annotated[
-    Path | None,
-    typer.Option(
-        "--dir",
-        metavar="DIR",
-        help="Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.",
-    ),
+    Path | None, dir_option(help="Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.")
 ]
 CertDirOption = Annotated[
-    Path | None,
-    typer.Option(
-        "--dir", metavar="DIR", help="Directory of the certificates; default: the context's with -c, otherwise certs."
-    ),
+    Path | None, dir_option(help="Directory of the certificates; default: the context's with -c, otherwise certs.")
 ]
 DaysOption = Annotated[
     int | None,
-    typer.Option(
-        "--days",
-        min=1,
-        metavar="N",
-        help="Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before.",
+    days_option(
+        help="Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before."
     ),
 ]
 RenewOption = Annotated[bool, typer.Option("--renew", help="Overwrite the existing files.")]
@@ -83,90 +83,53 @@ RunOrFileArgument = Annotated[
 ]
 
 
-def _common(
-    context: Annotated[
-        str | None,
-        typer.Option(
-            "--context",
-            "-c",
-            metavar="NAME",
-            help="Context to use; default: the current one.",
-            autocompletion=complete_contexts,
-        ),
-    ] = None,
-    endpoint: Annotated[
-        list[str] | None,
-        typer.Option("--endpoint", "-e", metavar="URL", help="Management URL of a node; repeatable. Replaces the context."),
-    ] = None,
-    output: Annotated[
-        OutputFormat | None,
-        typer.Option("--output", "-o", metavar="FORMAT", case_sensitive=False, help="table, wide, json, jsonl or name."),
-    ] = None,
-    request_timeout: Annotated[
-        str | None,
-        typer.Option(
-            "--request-timeout", metavar="TIME", help="Time limit for one request; default: 5s, or 1s for a status poll."
-        ),
-    ] = None,
-    timeout: Annotated[
-        str | None,
-        typer.Option("--timeout", metavar="TIME", help="Give up after this time; default 30s, 0: try once."),
-    ] = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Answer yes to questions.")] = False,
-    confirm: Annotated[
-        str | None, typer.Option("--confirm", metavar="NAME", help="Cluster name; required for dangerous actions.")
-    ] = None,
-    no_input: Annotated[bool, typer.Option("--no-input", help="Never ask; fail instead.")] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its checks; change nothing.")] = False,
-    override: Annotated[
-        list[str] | None, typer.Option("--override", metavar="RULE", help="Continue even if this check fails; repeatable.")
-    ] = None,
-    reason: Annotated[
-        str | None, typer.Option("--reason", metavar="TEXT", help="Reason, kept in the journal and the audit logs.")
-    ] = None,
-    token_file: Annotated[
-        Path | None, typer.Option("--token-file", metavar="FILE", help="File with the bearer token (or RAFTCTL_TOKEN).")
-    ] = None,
-    cacert: Annotated[Path | None, typer.Option("--cacert", metavar="FILE", help="CA certificate of the nodes.")] = None,
-    cert: Annotated[Path | None, typer.Option("--cert", metavar="FILE", help="Client certificate.")] = None,
-    tls_key: Annotated[
-        Path | None, typer.Option("--key", metavar="FILE", help="Client key; default: the .key file next to --cert.")
-    ] = None,
-    engine: Annotated[
-        Engine | None,
-        typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="The cluster's engine: raft or etcd."),
-    ] = None,
-    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="etcd user name.")] = None,
-    password_file: Annotated[
-        Path | None,
-        typer.Option("--password-file", metavar="FILE", help="File with the user's password (or RAFTCTL_PASSWORD)."),
-    ] = None,
-    color: Annotated[
-        ColorChoice | None,
-        typer.Option("--color", metavar="WHEN", case_sensitive=False, help="auto, always or never; NO_COLOR is respected."),
-    ] = None,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print no notes on stderr.")] = False,
-    verbose: Annotated[
-        bool, typer.Option("--verbose", "-v", help="Print every request, and every check of a plan, on stderr.")
-    ] = False,
-    progress: Annotated[
-        bool, typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON.")
-    ] = False,
-) -> None:
-    """Declare the common options. Each is a field of `Flags`."""
+_COMMON_OPTIONS: Final = (
+    typer.Option(
+        "--context", "-c", metavar="NAME", help="Context to use; default: the current one.", autocompletion=complete_contexts
+    ),
+    typer.Option("--endpoint", "-e", metavar="URL", help="Management URL of a node; repeatable. Replaces the context."),
+    typer.Option("--output", "-o", metavar="FORMAT", case_sensitive=False, help="table, wide, json, jsonl or name."),
+    typer.Option(
+        "--request-timeout", metavar="TIME", help="Time limit for one request; default: 5s, or 1s for a status poll."
+    ),
+    typer.Option("--timeout", metavar="TIME", help="Give up after this time; default 30s, 0: try once."),
+    typer.Option("--yes", "-y", help="Answer yes to questions."),
+    typer.Option("--confirm", metavar="NAME", help="Cluster name; required for dangerous actions."),
+    typer.Option("--no-input", help="Never ask; fail instead."),
+    typer.Option("--dry-run", help="Show the plan and its checks; change nothing."),
+    typer.Option("--override", metavar="RULE", help="Continue even if this check fails; repeatable."),
+    typer.Option("--reason", metavar="TEXT", help="Reason, kept in the journal and the audit logs."),
+    typer.Option("--token-file", metavar="FILE", help="File with the bearer token (or RAFTCTL_TOKEN)."),
+    typer.Option("--cacert", metavar="FILE", help="CA certificate of the nodes."),
+    typer.Option("--cert", metavar="FILE", help="Client certificate."),
+    typer.Option("--key", metavar="FILE", help="Client key; default: the .key file next to --cert."),
+    typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="The cluster's engine: raft or etcd."),
+    typer.Option("--user", metavar="NAME", help="etcd user name."),
+    typer.Option("--password-file", metavar="FILE", help="File with the user's password (or RAFTCTL_PASSWORD)."),
+    typer.Option("--color", metavar="WHEN", case_sensitive=False, help="auto, always or never; NO_COLOR is respected."),
+    typer.Option("--quiet", "-q", help="Print no notes on stderr."),
+    typer.Option("--verbose", "-v", help="Print every request, and every check of a plan, on stderr."),
+    typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON."),
+)
+"""The options of every command. Each sets the field of `Flags` that has its name."""
+_FLAG_TYPES: Final = typing.get_type_hints(Flags)
 
 
 def _flags(*, tls_key: Path | None, **options: Any) -> Flags:
     return Flags(key=tls_key, **{name: value for name, value in options.items() if value is not None})
 
 
-def _in_global_panel(parameter: inspect.Parameter) -> inspect.Parameter:
-    option = parameter.annotation.__metadata__[0]
+def _common_parameter(option: Any) -> inspect.Parameter:
+    """Return the parameter for a common option, with the type of its field in `Flags`."""
+    field = option.default.removeprefix("--").replace("-", "_")  # `default` holds the first name
+    name = "tls_key" if field == "key" else field  # some commands have an argument `key`
+    kind: Any = list[str] | None if _FLAG_TYPES[field] == Sequence[str] else _FLAG_TYPES[field]
+    default = False if kind is bool else None
     option.rich_help_panel, option.readable = GLOBAL_PANEL, False
-    return parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY)
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, option])
 
 
-_COMMON: Final = [_in_global_panel(one) for one in inspect.signature(_common, eval_str=True).parameters.values()]
+_COMMON: Final = [_common_parameter(option) for option in _COMMON_OPTIONS]
 TIMEOUT_NAME: Final = "timeout"
 COMMON_NAMES: Final = frozenset(parameter.name for parameter in _COMMON)
 _CONTEXT: Final = inspect.Parameter("typer_context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)

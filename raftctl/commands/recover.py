@@ -12,6 +12,7 @@ from raftctl.advice import FILE, REPORT, Advice, Command
 from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
+from raftctl.commands.options import to_file_option
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -38,7 +39,7 @@ def plan(
         list[str] | None,
         typer.Option("--lost", metavar="NODE=WHY", help="A node whose data is destroyed, not just unreachable; repeatable."),
     ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="FILE", help="Write the plan to a new file.")] = None,
+    to: Annotated[str | None, to_file_option(help="Write the plan to a new file.")] = None,
     skip_damaged: Annotated[
         bool, typer.Option("--skip-damaged", help="If the newest data is damaged, continue without the damaged keys.")
     ] = False,

@@ -9,7 +9,7 @@ import typer
 from raftctl.actions.etcd.snapshot import snapshot_path
 from raftctl.advice import NAME, URL, Command
 from raftctl.cluster.observation import Observation
-from raftctl.commands.options import NodeArgument
+from raftctl.commands.options import NodeArgument, driver_option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
@@ -33,10 +33,8 @@ def rejoin_node(
     node: NodeArgument,
     driver: Annotated[
         str | None,
-        typer.Option(
-            "--driver",
-            metavar="DRIVER",
-            help="How to stop, wipe and start the node: http, ssh, local, command or manual. Default: from the context, else http.",
+        driver_option(
+            help="How to stop, wipe and start the node: http, ssh, local, command or manual. Default: from the context, else http."
         ),
     ] = None,
     backup: Annotated[

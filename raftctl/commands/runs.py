@@ -13,16 +13,14 @@ import os
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.advice import Labelled
-from raftctl.commands.options import RunArgument, RunOrFileArgument
+from raftctl.commands.options import RunArgument, RunOrFileArgument, to_file_option
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.config.settings import OutputFormat
 from raftctl.deadline import timeout_means
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -136,7 +134,7 @@ def abort(session: Session, run: RunOrFileArgument) -> None:
 def export(
     session: Session,
     run: RunArgument,
-    to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="File to write; default: standard output.")] = None,
+    to: Annotated[Path | None, to_file_option(help="File to write; default: standard output.")] = None,
 ) -> None:
     """Export the journal of a run, to resume it on another machine or to keep it as evidence."""
     found = find_run(run)
@@ -147,10 +145,8 @@ def export(
         _show_export_plan(session, found, len(data), to)
         return
     if to is not None:
-        try:
+        with os_errors_as("config", f"{to} cannot be written"):
             write_durably(to, data)
-        except OSError as error:
-            raise CtlError("config", f"{to} cannot be written: {error.strerror}") from error
     elif session.settings.output is OutputFormat.TABLE:
         session.output.raw(data)
         return

@@ -22,7 +22,7 @@ from raftctl.checks.findings import finding
 from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import complete_roles, complete_tokens
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
-from raftctl.commands.options import CertDirOption
+from raftctl.commands.options import CertDirOption, to_file_option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_text
 from raftctl.credentials.certificate_folder import certificates_in
@@ -46,10 +46,7 @@ def create(
         str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.", autocompletion=complete_roles)
     ],
     name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
-    to: Annotated[
-        Path | None,
-        typer.Option("--to", metavar="FILE", help="New file for the token, or - for stdout; default: NAME.token."),
-    ] = None,
+    to: Annotated[Path | None, to_file_option(help="New file for the token, or - for stdout; default: NAME.token.")] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Create a token, and add it to certs/tokens.

@@ -23,7 +23,7 @@ from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse
 from raftctl.config.known_clusters import unbind
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, or_error, os_errors_as, usage
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _CURRENT: Final = "current-context"
@@ -94,12 +94,7 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
     current = current or name
     document = tomlkit.parse(text)
     contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
-    wanted = {
-        key: value for key, value in msgspec.to_builtins(entry, str_keys=True).items() if value is not None and value != {}
-    }
-    for node in wanted.get("nodes", {}).values():
-        for key in [key for key, value in node.items() if value is None]:
-            del node[key]
+    wanted = _without_unset(msgspec.to_builtins(entry, str_keys=True))
     if name in contexts:
         _change(contexts[name], wanted)
     else:
@@ -107,6 +102,13 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
     _set_current(document, current)
     _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
     return current == name
+
+
+def _without_unset(table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a table without its empty tables and its values None, which TOML lacks."""
+    return {
+        key: _without_unset(one) if isinstance(one, dict) else one for key, one in table.items() if one not in (None, {})
+    }
 
 
 def remove_context(name: str) -> None:
@@ -183,11 +185,7 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
     """Write the file, after checking that the new text parses to `wanted`. A symbolic link stays, and its
     target is changed.
     """
-    try:
-        is_right = parse(text, path) == wanted
-    except CtlError:
-        is_right = False
-    if not is_right:
+    if or_error(parse, text, path) != wanted:
         raise CtlError(
             "config",
             f"raftctl cannot edit {path} safely, because of its layout",
@@ -195,11 +193,9 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
             hint="edit it by hand",
         )
     target = Path(os.path.realpath(path))
-    try:
+    hint = "set HOME or RAFTCTL_CONFIG to a writable location"
+    with os_errors_as("config", f"{path} cannot be written", hint=hint):
         target.parent.mkdir(parents=True, exist_ok=True)
         before = target.read_bytes() if target.exists() else b""
         data = (text.replace("\n", "\r\n") if b"\r\n" in before else text).encode()
         replace_file(target, data)
-    except OSError as error:
-        hint = "set HOME or RAFTCTL_CONFIG to a writable location"
-        raise CtlError("config", f"{path} cannot be written: {error.strerror}", hint=hint) from error

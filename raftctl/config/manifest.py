@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, Final, NamedTuple
 
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, or_error, os_errors_as, usage
 
 _BYTES_MAX: Final = 1 << 20
 _AN_OPTION: Final = re.compile(r"--?[a-z]")
@@ -107,11 +107,8 @@ class Manifest:
                 raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
         data = self._with(wanted).encode()
-        try:
-            is_right = Manifest(data, self.where).options == self.options | wanted
-        except CtlError:
-            is_right = False
-        if not is_right:
+        edited = or_error(Manifest, data, self.where)
+        if isinstance(edited, CtlError) or edited.options != self.options | wanted:
             raise self._refusal("--initial-cluster cannot be set in it")
         return data
 
@@ -151,12 +148,9 @@ def read_manifest(path: Path) -> Manifest:
     Raises:
         CtlError: `usage` if the file cannot be read or is not YAML.
     """
-    try:
-        with path.open("rb") as file:
-            return Manifest(file.read(_BYTES_MAX), str(path))
-    except OSError as error:
-        hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
-        raise usage(f"{path} cannot be read: {error.strerror}", hint) from error
+    hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
+    with os_errors_as("usage", f"{path} cannot be read", hint=hint), path.open("rb") as file:
+        return Manifest(file.read(_BYTES_MAX), str(path))
 
 
 def _scalar(word: str, *, plain: bool) -> str:

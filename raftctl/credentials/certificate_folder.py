@@ -39,7 +39,7 @@ from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_i
 from raftctl.credentials.renewal import in_folder, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
 from raftctl.credentials.tokens import TOKENS_FILE, has_id, owner_name, read_lines, with_new_id
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.text import for_shell, listed
 
 AUTHORITY_DAYS: Final = 3650
@@ -472,7 +472,5 @@ def certificates_in(path: Path) -> Sequence[Certificate]:
 
 
 def _read(path: Path) -> bytes:
-    try:
+    with os_errors_as("config", f"{path} cannot be read"):
         return read_bytes(path)
-    except OSError as error:
-        raise CtlError("config", f"{path} cannot be read: {error.strerror}") from error

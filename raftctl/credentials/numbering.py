@@ -50,9 +50,7 @@ def numbered(
     for one in typed:
         node_id = one.node_id or ids_at.get(one.place) or (spare.pop(0) if spare else (last := last + 1))
         machines.append(one._replace(node_id=node_id))
-    ids, addresses = (
-        {one.node_id for one in machines},
-        {address for one in machines for address in (one.management, one.raft)},
-    )
+    ids = {one.node_id for one in machines}
+    addresses = {address for one in machines for address in (one.management, one.raft)}
     left = [one for node_id, one in unused.items() if node_id not in ids]
     return machines, [one for one in left if one.node_id in spare or {one.management, one.raft} & addresses]

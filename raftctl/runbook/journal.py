@@ -34,7 +34,7 @@ from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import state_path
 from raftctl.config.reading import decoded, read_bytes
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 
 Record = dict[str, Any]
 
@@ -411,10 +411,8 @@ def _copied(source: Path) -> bytes:
     Raises:
         CtlError: `not_found_here` if the file cannot be read.
     """
-    try:
+    with os_errors_as("not_found_here", f"{source} cannot be read"):
         data = read_bytes(source.absolute(), _COPY_BYTES_MAX)
-    except OSError as error:
-        raise CtlError("not_found_here", f"{source} cannot be read: {error.strerror}") from error
     try:
         return decoded(data, str(source)).encode()
     except CtlError:  # the file is cut off inside a character

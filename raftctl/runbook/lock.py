@@ -196,11 +196,8 @@ class ClusterLock:
             CtlError: `locked` if another run holds the lock, with the holder, host, start and expiry. Errors
                 of the cluster are raised too.
         """
-        try:
+        with ignoring("writes_refused", *(_CLUSTER_UNWRITABLE if resuming else ())):
             self._take(force=force, resuming=resuming)
-        except CtlError as error:
-            if error.code != "writes_refused" and (not resuming or error.code not in _CLUSTER_UNWRITABLE):
-                raise
         self.is_taken = True
 
     @property

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import itertools
 import re
+import shlex
 import shutil
+import string
 from collections.abc import Collection, Iterator
 from typing import Final
 
@@ -45,6 +47,32 @@ def check_plain(template: str, where: str) -> None:
         redirects = re.fullmatch(r"\d*(?:<|>>?)", word) and following.startswith(("/", "~"))
         if starts_program or redirects or _NO_ARGUMENT.fullmatch(word):
             raise CtlError("config", f"{where}: {word} needs a shell, and commands run without one", hint=_SHELL_HINT)
+
+
+def split_template(template: str, names: Collection[str], kind: str, where: str, *, is_command: bool = True) -> list[str]:
+    """Check a template, and return its words. A text that is no command is one word.
+
+    Args:
+        names: The placeholders that the template may use.
+        kind: What the error calls a placeholder.
+
+    Raises:
+        CtlError: `config` if the template is malformed, needs a shell, or has an unknown placeholder.
+    """
+    if is_command:
+        check_plain(template, where)
+    try:
+        words = shlex.split(template) if is_command else [template]
+        for word in words:
+            for _, name, spec, conversion in string.Formatter().parse(word):
+                if name is not None and (name not in names or spec or conversion):
+                    known = ", ".join(f"{{{known}}}" for known in sorted(names))
+                    raise CtlError("config", f"{where}: unknown {kind} {{{name}}}", hint=f"known {kind}s: {known}")
+    except ValueError as error:
+        raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
+    if not words:
+        raise CtlError("config", f"{where} is empty")
+    return words
 
 
 def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[str]:

@@ -33,7 +33,7 @@ from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ignoring
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, has_journal
@@ -112,11 +112,8 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
         earlier = None if progress is None else Takeover(held, progress)
     took_over = list(dict.fromkeys(took_over))[-_TAKEN_OVER_MAX:]
     fresh = None
-    try:
+    with ignoring(*(_OF_A_CHANGED_MEMBER if earlier else ())):
         fresh = runbook.plan(session, observed, holder)
-    except CtlError as error:
-        if earlier is None or error.code not in _OF_A_CHANGED_MEMBER:
-            raise
     if fresh is not None:
         findings = with_overrides(fresh.findings, session.flags.override)
         is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)

@@ -76,7 +76,7 @@ class Sampler:
         self._last = (at_s, observed)
         return Sample(
             cluster=observed.cluster or None,
-            leader=leader.node_id if leader is not None else None,
+            leader=observed.leader_id,
             term=observed.term,
             voters=quorum.voters,
             up=quorum.reachable,

@@ -44,17 +44,10 @@ class SnapshotTarget(Target):
                 revision, is_current = int(found["revision"]), not found["stale"]
                 yield Stored(path, _description(cluster, found["id"], 0, found["time"], revision, current=is_current))
 
-    def expendable(
-        self, cluster: str, cluster_id: str, keep: Retention, forget: str | None, *, saved: Path | None, current: bool
-    ) -> list[Path]:
-        by_revision = super().expendable(cluster, cluster_id, keep, forget, saved=saved, current=current)
-        stored = sorted(self.backups(cluster).get(cluster_id, []), key=lambda each: each.about.taken_at)
-        if saved is None and stored:
-            stored.append(
-                Stored(self.path, msgspec.structs.replace(stored[-1].about, taken_at=now().isoformat(), current=current))
-            )
-        kept = {each.path for each in stored} - {*keep.expired(stored, saved or self.path, now(), self._is_intact)}
-        return [path for path in by_revision if path not in kept]
+    def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
+        by_revision = super()._expired(stored, keep, saved, current=current)
+        by_date = super()._expired(sorted(stored, key=lambda each: each.about.taken_at), keep, saved, current=current)
+        return [path for path in by_revision if path in by_date]
 
     def _verifies(self, path: Path) -> bool:
         try:

@@ -21,7 +21,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
 from raftctl.config.locking import inherit
 from raftctl.config.paths import path_of
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.session import no_answer_error
 from raftctl.text import printable
 
@@ -67,7 +67,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
             kept.
     """
     part = path.with_name(f"{path.name}.{os.getpid()}.part")
-    try:
+    with os_errors_as("target_failed", f"{path} cannot be written", hint="name another file"):
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
                 size, sha256 = checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
@@ -75,12 +75,9 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
                 file.flush()
                 os.fsync(file.fileno())
             part.replace(path)
-        except BaseException:
+        finally:
             part.unlink(missing_ok=True)
-            raise
         sync_directory(path.parent)
-    except OSError as error:
-        raise CtlError("target_failed", f"{path} cannot be written: {error.strerror}", hint="name another file") from error
     return size, sha256
 
 
@@ -101,10 +98,8 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
         CtlError: `damaged` if the hash does not match.
     """
     hint = "use another snapshot (a database that was copied from a data directory has no hash to check)"
-    try:
+    with os_errors_as("damaged", f"{name} cannot be read", hint="use another snapshot"):
         return checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
-    except OSError as error:
-        raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another snapshot") from error
 
 
 def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:

@@ -32,7 +32,7 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
     return Action(
         name="compact",
         what=f"delete the history of cluster {observed.cluster} before revision {upto}",
-        node=leader.node_id if leader is not None else None,
+        node=observed.leader_id,
         requested=requests.Compact(upto),
         tier=Tier.MODERATE,
         cluster=observed.cluster,

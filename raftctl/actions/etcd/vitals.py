@@ -87,7 +87,7 @@ def _own_options(session: Session) -> dict[str, str]:
     entry = session.settings.context
     with contextlib.suppress(CtlError):
         if entry is not None and entry.manifest:
-            options = read_manifest(path_of(entry.manifest, "manifest", config_path().parent, code="config")).options
+            options = read_manifest(path_of(entry.manifest, "manifest", config_path().parent)).options
             return {name: value for name, value in options.items() if name in _OWN_OPTIONS}
     return {}
 

@@ -23,7 +23,7 @@ from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.deadline import Deadline
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 from raftctl.text import printable
 
 PORT: Final = 2379
@@ -243,10 +243,8 @@ class Channels:
         tls = self._tls
         parts = []
         for path in (tls.cacert, tls.key, tls.cert):
-            try:
+            with os_errors_as("config", f"{path} cannot be read"):
                 parts.append(None if path is None else path.read_bytes())
-            except OSError as error:
-                raise CtlError("config", f"{path} cannot be read: {error.strerror}") from error
         if (parts[1] is None) != (parts[2] is None):
             raise CtlError("config", "a client certificate needs its key", hint="name both: --cert FILE --key FILE")
         return self._grpc.ssl_channel_credentials(*parts)

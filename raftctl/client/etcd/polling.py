@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -55,32 +56,23 @@ class Reply(msgspec.Struct, frozen=True):
         return [member.id for member in self.members] == [self.status.leader] and not self.is_balancer
 
 
+@dataclass
 class Poller:
     """Polls the members, and remembers where each member answered.
 
     `cluster` is the name to show. If the name is empty, the cluster's id is shown.
     """
 
-    def __init__(
-        self,
-        channels: Channels,
-        endpoints: Sequence[str],
-        numbering: Numbering,
-        cluster: str,
-        identity: Identity,
-        *,
-        needs_quota: bool = False,
-    ) -> None:
-        self._needs_quota = needs_quota
-        self._channels = channels
-        self._endpoints = tuple(dict.fromkeys(endpoints))
-        self._numbering = numbering
-        self._cluster = cluster
-        self.identity = identity
-        self.urls: dict[int, str] = {}
-        """The URL at which each member answered, by member number."""
-        self.members: dict[int, Member] = {}
-        """The members by number, as they were last listed."""
+    channels: Channels
+    endpoints: Sequence[str]
+    numbering: Numbering
+    cluster: str
+    identity: Identity
+    needs_quota: bool = False
+    urls: dict[int, str] = field(default_factory=dict)
+    """The URL at which each member answered, by member number."""
+    members: dict[int, Member] = field(default_factory=dict)
+    """The members by number, as they were last listed."""
 
     def observe(self, within_s: float) -> Observation:
         """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn.
@@ -89,11 +81,11 @@ class Poller:
         have stopped the only endpoint. That fallback is not used at the first contact if an endpoint belongs
         to another cluster.
         """
-        replies, failed = self._ask(self._endpoints, within_s)
+        replies, failed = self._ask(self.endpoints, within_s)
         meant = self.identity.meant_among([reply.cluster_id for reply in replies])
 
         def ask_also(urls: Sequence[str]) -> None:
-            more, more_failed = self._ask(tuple(dict.fromkeys(urls)), within_s)
+            more, more_failed = self._ask(urls, within_s)
             replies.extend(more)
             failed.update(more_failed)
 
@@ -116,7 +108,7 @@ class Poller:
             ask_also(urls)
         alone = {reply.status.header.member: reply for reply in own if reply.is_alone and len(members) > 1}
         own = [reply for reply in own if reply.status.header.member not in alone]
-        numbers = self._numbering.of(members)
+        numbers = self.numbering.of(members)
         self.members = {numbers[member.id]: member for member in members}
         at = {reply.status.header.member: reply for reply in sorted(own, key=lambda one: one.is_balancer)[::-1]}
         self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
@@ -131,13 +123,13 @@ class Poller:
         absent = {url for member in members if member.id not in at for url in member.client_urls}
         hint = _RESTORED_APART if own else self.identity.hint
         foreign = [reply for reply in replies if reply.cluster_id != meant]
-        rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self._endpoints, *absent}]
+        rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self.endpoints, *absent}]
         rows += [_unlisted(reply) for member, reply in at.items() if member not in numbers]
         places = {host_and_port(url) for member in members for url in member.client_urls}
         rows += [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if url in self._endpoints and host_and_port(url) not in places
+            if url in self.endpoints and host_and_port(url) not in places
         ]
         rows.sort(key=lambda row: row.node_id or 1 << 32)
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=self._learn(members, [one.status for one in own]))
@@ -170,7 +162,7 @@ class Poller:
 
     def status_at(self, url: str, within_s: float) -> Status:
         """Return the status of whichever member answers at a URL, and record the answer for unfinished restores."""
-        status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
+        status = status_of(self.channels.read(url, "Maintenance/Status", within_s=within_s))
         sightings.note(f"{status.header.cluster:x}", [url])
         return status
 
@@ -178,11 +170,11 @@ class Poller:
         def ask(url: str) -> Reply:
             try:
                 status = self.status_at(url, within_s)
-                if self._needs_quota and not status.quota_bytes:
+                if self.needs_quota and not status.quota_bytes:
                     with contextlib.suppress(CtlError):
-                        metrics = self._channels.metrics(url, within_s) or Metrics()
+                        metrics = self.channels.metrics(url, within_s) or Metrics()
                         status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
-                reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
+                reply = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
                 members = members_of(reply)  # a learner cannot list the members
                 own = [one for member in members if member.id == status.header.member for one in member.client_urls]
                 sightings.note(f"{status.header.cluster:x}", own)  # the endpoint may differ from the member's own URLs
@@ -190,7 +182,7 @@ class Poller:
             except ValueError as error:
                 raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
 
-        found = ask_each(ask, urls)
+        found = ask_each(ask, [*dict.fromkeys(urls)])
         failed = {
             url: NodeError(reply.code, reply.message, reply.hint, str(reply.measured.get("cause", "")))
             for url, reply in found.items()
@@ -224,7 +216,7 @@ class Poller:
             return models.LogId(reported.term, leader or 0, index)
 
         return models.NodeStatus(
-            cluster=self._cluster or cluster_id,
+            cluster=self.cluster or cluster_id,
             cluster_id=cluster_id,
             node_id=number,
             incarnation=f"{member.id:x}",
@@ -318,9 +310,7 @@ def _unlisted(reply: Reply) -> NodeReport:
     message, hint = "answers, but is no longer a member", Advice(Command("context refresh"))
     if reply.status.is_learner:
         message, hint = "is a learner, which cannot list the members", Advice("name a voter: --endpoint URL")
-    return NodeReport(
-        node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", Advice(hint))
-    )
+    return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 
 def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:

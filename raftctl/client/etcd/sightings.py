@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftctl.config.paths import state_path
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 
 
 def note(cluster_id: str, urls: Sequence[str]) -> None:
@@ -34,12 +34,10 @@ def seen(run_id: str) -> set[tuple[str, str]]:
         CtlError: `config` if the state directory cannot be written.
     """
     path = _directory() / run_id
-    try:
+    with os_errors_as("config", f"{path} cannot be written", hint="free some disk space"):
         path.parent.mkdir(exist_ok=True, mode=0o700)
         path.touch()
         lines = path.read_text("utf-8", "replace").splitlines()
-    except OSError as error:
-        raise CtlError("config", f"{path} cannot be written: {error.strerror}", hint="free some disk space") from error
     return {(cluster_id, url) for cluster_id, _, url in (line.partition(" ") for line in lines)}
 
 

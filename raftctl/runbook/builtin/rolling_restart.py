@@ -83,7 +83,7 @@ class RollingRestart(Runbook):
 
     def __init__(self, params: RestartParams) -> None:
         self.params: RestartParams = params
-        self.command = restart_command(params.only, params.drivers)
+        self.command = with_driver(Command("rolling-restart", only=[*params.only]), params.drivers.values())
         self.role = "admin" if "http" in params.drivers.values() else "operate"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the progress is sufficient)
@@ -93,24 +93,36 @@ class RollingRestart(Runbook):
         return {"all-healthy"}
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        for node in self.params.only:
-            check_member(observed, node)
-        order = restart_order(observed, self.params.only)
+        order = self._order(observed)
         for node in order:
             check_driver(session, node, self.params.drivers.get(node, "http"))
         inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
-        steps = [restart_sentence(self.verb, node, self.params.drivers.get(node, "http"), observed) for node in order]
+        state = RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
+        on_failure = "a failure or Ctrl-C starts the stopped node, and leaves the others as they are"
+        notes = [*_what_is_reloaded(observed, inside), on_failure]
+        return self._plan_of(observed, state, self._rules(observed, lock_holder), notes)
+
+    def _order(self, observed: Observation) -> list[int]:
+        """Return the nodes to restart, which must all be members."""
+        for node in self.params.only:
+            check_member(observed, node)
+        return restart_order(observed, self.params.only)
+
+    def _plan_of(self, observed: Observation, state: RestartState, findings: list[Finding], notes: list[str]) -> Plan:
+        def sentence(node: int) -> str:
+            first = "transfer leadership, then " if observed.leads(node) else ""
+            return (
+                f"{first}{self.verb} node {node} ({self.params.drivers.get(node, 'http')}), and wait until it has caught up"
+            )
+
         return Plan(
             cluster=observed.cluster,
-            what=f"{self.verb} {node_list(order)} of cluster {observed.cluster}",
-            findings=self._rules(observed, lock_holder),
-            steps=steps,
-            notes=[
-                *_what_is_reloaded(observed, inside),
-                "a failure or Ctrl-C starts the stopped node, and leaves the others as they are",
-            ],
+            what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
+            findings=findings,
+            steps=[sentence(node) for node in state.order],
+            notes=notes,
             tier=Tier.MODERATE,
-            state=RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3),
+            state=state,
         )
 
     def steps(self) -> Sequence[Step]:
@@ -237,10 +249,6 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     return sorted(members, key=place)
 
 
-def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> Command:
-    return with_driver(Command("rolling-restart", only=[*only]), drivers.values())
-
-
 def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
     """Return the progress for a run that first starts the node which an earlier run left stopped.
 
@@ -257,11 +265,6 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
         if not (node := name.rpartition("_")[2]).isdecimal() or int(node) in stopped
     }
     return RunProgress(facts | {"order": list(dict.fromkeys([*stopped, *order]))}, progress.begun[-1:])
-
-
-def restart_sentence(verb: str, node: int, driver: str, observed: Observation) -> str:
-    first = "transfer leadership, then " if observed.leads(node) else ""
-    return f"{first}{verb} node {node} ({driver}), and wait until it has caught up"
 
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:

@@ -16,7 +16,6 @@ import re
 import selectors
 import shlex
 import signal
-import string
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -30,7 +29,7 @@ from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from raftctl.runbook.drivers.interface import Driver, Poll, WipeOrder
 from raftctl.runbook.framework import Run
-from raftctl.runbook.shell_syntax import check_plain, doubts_about
+from raftctl.runbook.shell_syntax import doubts_about, split_template
 from raftctl.runbook.shell_values import check_harmless, fill
 from raftctl.text import human_seconds, printable
 
@@ -62,22 +61,10 @@ def words_of(template: str, values: Mapping[str, object], where: str) -> list[st
     Raises:
         CtlError: `config` if the template is invalid.
     """
-    check_plain(template, where)
     try:
-        words = shlex.split(template)
-        for word in words:
-            for _, name, spec, conversion in string.Formatter().parse(word):
-                if name is not None and (name not in _NAMES or spec or conversion):
-                    known = ", ".join(sorted(f"{{{known}}}" for known in _NAMES))
-                    raise CtlError("config", f"{where}: unknown placeholder {{{name}}}", hint=f"known placeholders: {known}")
-        filled = fill(words, values)
+        return fill(split_template(template, _NAMES, "placeholder", where), values)
     except KeyError as error:
         raise CtlError("config", f"{where}: {{{error.args[0]}}} has no value in this command") from error
-    except ValueError as error:
-        raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
-    if not filled:
-        raise CtlError("config", f"{where} is empty")
-    return filled
 
 
 def verb_words(entry: NodeEntry, node: int, verb: str, values: Mapping[str, object]) -> list[str]:
@@ -246,7 +233,7 @@ class CommandDriver(Driver):
 
 
 def kill(process: subprocess.Popen[bytes]) -> None:
-    """Kill a command and its children, which form a session of their own."""
+    """Kill a command that still runs, and its children, which form a session of their own."""
     for how in (signal.SIGTERM, signal.SIGKILL):
         if process.poll() is None:
             with contextlib.suppress(ProcessLookupError):

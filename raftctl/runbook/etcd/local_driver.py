@@ -24,7 +24,7 @@ from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 from raftctl.local_cluster import has_socket, listening_sockets
 from raftctl.text import printable
 
@@ -178,7 +178,7 @@ def _read(pid: int) -> MemberProcess:
         CtlError: `unreachable` if the process has just exited.
     """
     place = Path(f"/proc/{pid}")
-    try:
+    with os_errors_as("unreachable", f"process {pid} has exited", hint="run the command again"):
         words = (place / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
         variables = [part.partition(b"=") for part in (place / "environ").read_bytes().split(b"\0")]
         output = (place / "fd" / "2").readlink()
@@ -188,8 +188,6 @@ def _read(pid: int) -> MemberProcess:
             variables={os.fsdecode(name): os.fsdecode(value) for name, _, value in variables if name.startswith(b"ETCD_")},
             log=str(output) if output.is_file() else None,
         )
-    except OSError as error:
-        raise CtlError("unreachable", f"process {pid} has exited: {error.strerror}", hint="run the command again") from error
 
 
 class LocalMember:

@@ -16,7 +16,7 @@ The `check` of each shipped script requires the following:
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -27,6 +27,7 @@ from raftctl.client.etcd.messages import Place
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import ask_each
 from raftctl.deadline import poll
+from raftctl.runbook.builtin.rolling_restart import RestartState
 from raftctl.runbook.drivers.command import run_words, verb_words
 from raftctl.runbook.etcd.local_driver import MemberProcess, process_of
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
@@ -42,7 +43,7 @@ _CHECK_S: Final = 20.0
 _ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
 
 
-class DrivenState(Protocol):
+class EtcdState(State, kw_only=True):
     """What a run must remember for the drivers of its members.
 
     Attributes:
@@ -53,22 +54,32 @@ class DrivenState(Protocol):
         strangers: The members that were stopped because they answered with the wrong identity.
     """
 
-    cluster: str
-    initial_cluster: str
-    committed: int
-    processes: dict[int, MemberProcess]
-    pods: dict[int, StaticPod]
-    strangers: dict[int, bool]
-
-
-class EtcdState(State, kw_only=True):
-    """The state of an etcd runbook, which includes the fields of `DrivenState`."""
-
     initial_cluster: str = ""
     committed: int = 0
     processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
     pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
     strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
+
+
+class EtcdRestartState(RestartState, kw_only=True):
+    """What a restart of etcd remembers, including the fields of `EtcdState`.
+
+    Attributes:
+        stopping: The members whose stop has begun.
+        stopped: The members whose stop was observed.
+    """
+
+    members: dict[int, Place] = msgspec.field(default={})
+    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
+    stopped: dict[int, bool] = msgspec.field(default={}, name="stopped_")
+    initial_cluster: str = ""
+    committed: int = 0
+    processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
+    pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
+    strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
+
+
+DrivenState = EtcdState | EtcdRestartState
 
 
 class Machine(msgspec.Struct, frozen=True):

@@ -15,49 +15,24 @@ from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.rebuild import alarm_names
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
-from raftctl.checks.trigger_rules import check_member, has_leader
-from raftctl.client.etcd.messages import Place
+from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rolling_restart import (
     NO_NODE,
-    RestartState,
     RollingRestart,
-    restart_order,
-    restart_sentence,
     stopped_node_first,
 )
 from raftctl.runbook.etcd.driver import MemberDriver
-from raftctl.runbook.etcd.local_driver import MemberProcess
-from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
+from raftctl.runbook.etcd.machine import EtcdRestartState, Machine, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
-from raftctl.runbook.etcd.static_pod import StaticPod
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.state import facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
 from raftctl.session import Session
-from raftctl.text import counted, node_list
-
-
-class EtcdRestartState(RestartState, kw_only=True):
-    """What a restart of etcd remembers, including the fields of `DrivenState`.
-
-    Attributes:
-        stopping: The members whose stop has begun.
-        stopped: The members whose stop was observed.
-    """
-
-    members: dict[int, Place] = msgspec.field(default={})
-    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
-    stopped: dict[int, bool] = msgspec.field(default={}, name="stopped_")
-    initial_cluster: str = ""
-    committed: int = 0
-    processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
-    pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
-    strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
+from raftctl.text import counted
 
 
 class EtcdRestart(RollingRestart):
@@ -79,9 +54,7 @@ class EtcdRestart(RollingRestart):
         return msgspec.structs.replace(left, facts=facts_of(state))
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        for node in self.params.only:
-            check_member(observed, node)
-        order = restart_order(observed, self.params.only)
+        order = self._order(observed)
         findings = _rules(observed, order, lock_holder)
         state = EtcdRestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         if observed.leader is not None and observed.quorum.reached:
@@ -90,16 +63,8 @@ class EtcdRestart(RollingRestart):
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
             findings.append(drivers_work(session, machines, Needs()))
-        steps = [restart_sentence(self.verb, node, self.params.drivers[node], observed) for node in order]
-        return Plan(
-            cluster=observed.cluster,
-            what=f"restart {node_list(order)} of cluster {observed.cluster}",
-            findings=findings,
-            steps=steps,
-            notes=["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"],
-            tier=Tier.MODERATE,
-            state=state,
-        )
+        notes = ["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"]
+        return self._plan_of(observed, state, findings, notes)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         """Check the driver of a member, unless the run has a member stopped.

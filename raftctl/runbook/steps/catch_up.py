@@ -95,17 +95,15 @@ def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     """Wait until a learner has caught up. Return an empty string, or why the learner did not catch up in time."""
     again, watch = run.poll(timeout_s, every_s=_POLL_EVERY_S), Watch()
     with run.output.progress() as bar:
-        while True:
-            observed = run.client.observe(full_timeout_for=[node])
-            if observed.has_caught_up(node, LAG_SMALL):
-                bar.finish()
-                return ""
+        while not (observed := run.client.observe(full_timeout_for=[node])).has_caught_up(node, LAG_SMALL):
             watch.note(observed, node)
             show_catch_up(bar, observed, node)
             is_still = watch.still_s > STALL_S
             if is_still or not again():
                 why = "no progress" if is_still else f"not done after {human_seconds(timeout_s)}"
                 return f"node {node} has not caught up: {why} ({progress_text(observed, node)})"
+        bar.finish()
+    return ""
 
 
 def _is_done(observed: Observation, target: int, until: LogId) -> bool:

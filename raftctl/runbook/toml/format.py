@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-import shlex
-import string
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,7 +24,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.config.reading import decoded, parse_toml, read_bytes
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.shell_syntax import check_plain, doubts_about
+from raftctl.runbook.shell_syntax import doubts_about, split_template
 from raftctl.text import are
 
 BYTES_MAX: Final = 256 * 1024
@@ -252,21 +250,8 @@ def _check_until(step: StepEntry, where: str) -> None:
 
 def _check_template(value: Any, names: set[str], where: str, *, is_command: bool) -> None:
     for text in value if isinstance(value, list) else [value]:
-        if not isinstance(text, str):
-            continue
-        if is_command:
-            check_plain(text, where)
-        try:
-            words = shlex.split(text) if is_command else [text]
-            for word in words:
-                for _, name, spec, conversion in string.Formatter().parse(word):
-                    if name is not None and (name not in names or spec or conversion):
-                        known = ", ".join(f"{{{known}}}" for known in sorted(names))
-                        raise _invalid(where, f"unknown parameter {{{name}}}", f"known parameters: {known}")
-        except ValueError as error:
-            raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
-        if is_command and not words:
-            raise CtlError("config", f"{where} is empty")
+        if isinstance(text, str):
+            split_template(text, names, "parameter", where, is_command=is_command)
 
 
 def warnings_of(file: RunbookFile, text: str, where: str) -> Iterator[str]:
