@@ -180,51 +180,34 @@ def demote(session: Session, observed: Observation, node: int) -> Action:
     return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], role=Role.LEARNER)
 
 
-def remove(session: Session, observed: Observation, node: int) -> Action:
-    """Remove a member."""
+def remove(session: Session, observed: Observation, node: int, *later: int) -> Action:
+    """Plan the removal of a member.
+
+    With `later`, the plan covers the removal of those members too, in that order, but only removes `node`.
+    """
     leader_of(session, observed)
-    check_member(observed, node)
-    membership = observed.membership
-    return _change(
+    nodes = [node, *later]
+    for one in nodes:
+        check_member(observed, one)
+    voters = {*observed.membership.voters} - {*nodes}
+    for_one = [
+        f"afterwards, stop the process of node {node}",
+        "keep its data directory until you are sure that you do not need it",
+    ]
+    for_several = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
+    action = _change(
         session,
         observed,
         name="remove_member",
-        what=f"remove node {node} from cluster {observed.cluster}",
+        what=f"remove {node_list(sorted(nodes))} from cluster {observed.cluster}",
         requested=requests.RemoveMember(node),
-        voters={*membership.voters} - {node},
+        voters=voters,
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
-        more=[
-            *_handover(observed, node),
-            f"afterwards, stop the process of node {node}",
-            "keep its data directory until you are sure that you do not need it",
-        ],
+        more=[*_handover(observed, nodes[-1]), *(for_several if later else for_one)],
     )
-
-
-def remove_all(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
-    """Return the plan of several removals, checked against the voters that remain. This action is only
-    confirmed; each removal is sent separately.
-    """
-    first, *_others = [remove(session, observed, node) for node in nodes]
-    voters = {*observed.membership.voters} - {*nodes}
-    whole = _change(
-        session,
-        observed,
-        name=first.name,
-        what=f"remove {node_list(sorted(nodes))} from cluster {observed.cluster}",
-        requested=first.requested,
-        voters=voters,
-        send=lambda _expect: first.send(),
-        is_done=lambda _after: False,
-        done="",
-        more=[
-            *_handover(observed, nodes[-1]),
-            "afterwards, stop the processes of these nodes, and keep their data directories for a while",
-        ],
-    )
-    return replace(whole, details={"members": sorted(nodes), "voters": sorted(voters)})
+    return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
 
 
 def _of_voters(

@@ -108,4 +108,4 @@ def remove(session: Session, node: NodesArgument) -> None:
         return membership.remove(session, now, nodes[at])
 
     steps = [functools.partial(removing, at) for at in range(len(nodes))]
-    perform_in_turn(session, membership.remove_all(session, planned, nodes), steps)
+    perform_in_turn(session, membership.remove(session, planned, *nodes), steps)

@@ -20,11 +20,11 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
         name = "drain"         # the command; add it to `runbook/registry.py`
         params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
         state: DrainState      # what it must remember after a crash: see `runbook/state.py`
+        node = 3               # the node that it acts on, if there is only one
         command = Command("drain", 3)  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
-            return Plan(cluster=observed.cluster, what="drain node 3", findings=[…], steps=["…"],
-                        node=3, state=DrainState(…))
+            return Plan(what="drain node 3", findings=[…], steps=["…"], state=DrainState(cluster=observed.cluster))
 
         def steps(self):  # the same list in every process
             return [Step(name="hand-over", title="…", rules=self._may_go, do=self._hand_over), …]
@@ -120,6 +120,8 @@ class Plan(action.Plan, frozen=True, kw_only=True):
     """
 
     name: str = ""
+    cluster: str = ""
+    """`Runbook.plan` may leave out the cluster and the node. `plan_run` takes them from `state` and the runbook."""
     tier: Tier = Tier.SEVERE
     notes: Sequence[Hint] = ()
     state: State | None = None
@@ -326,7 +328,8 @@ class Run:
         self._guarded: tuple[str, Rules | None] = ("", None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
-        self.state = runbook.state = state_of(progress.facts, get_type_hints(type(runbook))["state"])
+        state_type: type[State] = get_type_hints(type(runbook))["state"]
+        self.state = runbook.state = state_of(progress.facts, state_type)
         self._saved = facts_of(runbook.state)
 
     def has_begun(self, step: str) -> bool:

@@ -134,10 +134,8 @@ class _StartFirst(Rejoin):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         return Plan(
-            cluster=observed.cluster,
             what=f"start node {node} of cluster {observed.cluster} in order to rejoin it",
             findings=[*rules_to_start(observed, node, lock_holder), SOURCE_AGREES],
-            node=node,
             state=RejoinState(cluster=observed.cluster),
             # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
             tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,

@@ -115,6 +115,8 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     with ignoring(*(_OF_A_CHANGED_MEMBER if earlier else ())):
         fresh = runbook.plan(session, observed, holder)
     if fresh is not None:
+        cluster = fresh.cluster or (fresh.state.cluster if fresh.state else "")
+        fresh = msgspec.structs.replace(fresh, cluster=cluster, node=fresh.node or runbook.node)
         findings = with_overrides(fresh.findings, session.flags.override)
         is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)
         is_limited = runbook.rebuilds and session.flags.is_fix  # starting anew would be one more attempt

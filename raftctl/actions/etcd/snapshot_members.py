@@ -14,19 +14,13 @@ import msgspec
 
 from raftctl.client.etcd.messages import Member
 
+_FIELDS: Final = {"peerURLs": "peer_urls", "clientURLs": "client_urls", "isLearner": "is_learner"}
+"""The fields of a member that have other names in the database."""
 _HEADER_BYTES: Final = 16
 """The size of the header of a page, of each element of a page, and of a bucket."""
 _BRANCH: Final = 1
 _ELEMENTS_MAX: Final = 1000
 """The most elements that are read from a tree of buckets or members. A real tree has about ten."""
-
-
-class _Stored(msgspec.Struct, rename={"peer_urls": "peerURLs", "client_urls": "clientURLs", "is_learner": "isLearner"}):
-    id: int
-    name: str = ""
-    peer_urls: tuple[str, ...] = ()
-    client_urls: tuple[str, ...] = ()
-    is_learner: bool = False
 
 
 def members_in(database: bytes | mmap.mmap) -> list[Member]:
@@ -38,7 +32,8 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
         (root,) = struct.unpack_from("<Q", database, bucket)
         first = root * page_bytes or bucket + _HEADER_BYTES  # a small bucket stores its only page inline
         values = [database[start:end] for _key, (start, end) in _leaves(database, first, page_bytes)]
-        return [Member(*msgspec.structs.astuple(msgspec.json.decode(value, type=_Stored))) for value in values]
+        stored = [msgspec.json.decode(value, type=dict[str, object]) for value in values]
+        return msgspec.convert([{_FIELDS.get(name, name): one[name] for name in one} for one in stored], list[Member])
     except (struct.error, KeyError, OverflowError, ValueError):
         return []
 

@@ -104,7 +104,6 @@ class Survey:
         steps += [f"form the cluster with {node_list([*self.state.urls])}"] * state.forms
         rules, restarts = self._restarts(session, observed, lock_holder, state)
         return Plan(
-            cluster=state.cluster,
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *rules],
             steps=[*steps, *restarts, "check that each node uses its version, settings, certificate and tokens"],

@@ -83,12 +83,10 @@ class Drain(Runbook):
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
         has_work = status is None or (not campaigned if self.params.undo else campaigned or observed.leads(node))
         return Plan(
-            cluster=observed.cluster,
             what=what,
             findings=findings,
             steps=steps,
             tier=Tier.MODERATE,
-            node=node,
             state=state,
             has_work=has_work,
         )

@@ -90,7 +90,6 @@ class FinishRecovery(Runbook):
             ]
         steps.append(f"compare the data of {node_list(others)} with the leader")
         return Plan(
-            cluster=observed.cluster,
             what=f"bring cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
             findings=[
                 *self._rules(session, observed),

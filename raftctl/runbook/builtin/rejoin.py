@@ -20,7 +20,7 @@ Source: docs/rejoin.md; spec/RejoinKept.tla.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -42,8 +42,8 @@ from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wi
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
-from raftctl.runbook.steps.catch_up import CatchUp, watch_catch_up
-from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
+from raftctl.runbook.steps.catch_up import watch_catch_up
+from raftctl.runbook.steps.digest_proof import NO_PROOF, prove_equal
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     allow_revert,
@@ -92,19 +92,14 @@ class RejoinState(wipe.WipeState, kw_only=True):
         leader: The node that wrote the barrier and granted the permission, in `term`.
     """
 
-    driver: str = ""
-    incarnation: str = ""
     reason: str = ""
     transfers: bool = False
     ran: bool = True
-    drained: bool = False
     discarded: bool = False
     stops_writes: bool = False
     leader: int | None = None
     term: int | None = None
     barrier: BarrierReply | None = None
-    catch_up: CatchUp | None = None
-    proof: Proof | None = None
 
 
 class Rebuild(Runbook):
@@ -112,6 +107,7 @@ class Rebuild(Runbook):
 
     name = "rejoin-node"
     rebuilds = True
+    state: wipe.RebuildState
     doubt = ""
     """Why an earlier run's rebuild of the node no longer counts, if a fresh check has found a reason."""
 
@@ -134,9 +130,9 @@ class Rebuild(Runbook):
         params = self.params
         return driver_of(run, params.node, params.driver, params.timeout_s, wipes=not params.blank)
 
-    def _check_incarnation(self, status: NodeStatus | None, planned: str) -> None:
+    def _check_incarnation(self, status: NodeStatus | None) -> None:
         """Refuse a node whose directory was replaced since the plan was made."""
-        if status is not None and status.incarnation != planned:
+        if status is not None and status.incarnation != (planned := self.state.incarnation):
             message = f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan is for {planned[:8]}"
             rule = "blank-target" if self.params.blank else "identity"
             raise CtlError("refused", message, rule_ids=[rule], hint="run the command again to make a new plan")
@@ -149,15 +145,19 @@ class Rebuild(Runbook):
         """The line of the plan for `--discard-old-data`."""
         return [f"delete all old data of node {self._target}, which cannot be undone"] if self.params.discards else []
 
-    def _last_steps(self, prove: Callable[[Run], str]) -> list[Step]:
+    def _prove(self, run: Run) -> str:
+        self.state.proof = prove_equal(run, self._target)
+        return str(self.state.proof)
+
+    def _last_steps(self) -> list[Step]:
         """Return the proof and the clean-up. A run that is resumed after its proof repeats the proof."""
 
         def prove_again(run: Run) -> None:
             if run.is_resumed:
-                prove(run)
+                self._prove(run)
 
         last = msgspec.structs.replace(clean_up(self._target), verify=prove_again)
-        return [Step(name="prove", title="Compare the data with the leader", do=prove), last]
+        return [Step(name="prove", title="Compare the data with the leader", do=self._prove), last]
 
 
 class Rejoin(Rebuild):
@@ -215,11 +215,9 @@ class Rejoin(Rebuild):
         procedure = f"node {node} has {data}, so it is wiped and keeps its vote"
         procedure += f"; the earlier run does not count, because {self.doubt}" if self.doubt else ""
         return Plan(
-            cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster}",
             findings=[*findings, SOURCE_AGREES],
             tier=Tier.SEVERE,
-            node=node,
             steps=[
                 *first,
                 f"stop the engine of node {node} ({self.params.driver}); until it is back, {tolerance}",
@@ -295,7 +293,7 @@ class Rejoin(Rebuild):
                 why_gone=gone,
             ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
-            *self._last_steps(self._prove),
+            *self._last_steps(),
         ]
 
     def has_stopped_writes(self, run: Run) -> bool:
@@ -343,13 +341,13 @@ class Rejoin(Rebuild):
     # -- before the wipe ---------------------------------------------------------------------------
 
     def _before_stop(self, run: Run) -> None:
-        self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+        self._check_incarnation(status_if_up(run.client, self._target))
         self._check_source(run)
 
     def _stop(self, run: Run) -> str:
         """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""
         status = status_if_up(run.client, self._target)
-        self._check_incarnation(status, self.state.incarnation)
+        self._check_incarnation(status)
         if status is not None and status.leads and not status.stopped:  # the node was elected after the plan was made
             hand_over(run, self._target)
         if status is not None:
@@ -457,7 +455,7 @@ class Rejoin(Rebuild):
     def _why_unprotected(self, run: Run) -> str:
         observed = run.client.observe()
         leader, status = observed.leader, observed.status(self._target)
-        self._check_incarnation(status, self.state.incarnation)
+        self._check_incarnation(status)
         if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
             return f"node {self._target} was started"
         if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
@@ -507,8 +505,7 @@ class Rejoin(Rebuild):
 
     def _prove(self, run: Run) -> str:
         wipe.check_seen(run, self.state, self._target)  # an earlier version may have begun the run
-        self.state.proof = prove_equal(run, self._target)
-        return str(self.state.proof)
+        return super()._prove(run)
 
     def why_no_undo(self, run: Run) -> str | None:
         """Return why the run cannot be undone. After the wipe, an undo is possible until the node holds

@@ -39,14 +39,13 @@ from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, with_own_driver
 from raftctl.runbook.drivers.interface import status_if_up
 from raftctl.runbook.framework import Plan, Run, Step
-from raftctl.runbook.state import Facts, State, facts_of, state_of
+from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
-from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
 from raftctl.runbook.steps.leadership import disarm, grant_revert, leader_without
 from raftctl.runbook.steps.node_outage import preflight, why_gone
 from raftctl.runbook.steps.source_check import SOURCE_AGREES
-from raftctl.runbook.steps.wipe import discard_retired
+from raftctl.runbook.steps.wipe import RebuildState, discard_retired
 from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 from raftctl.views.catch_up import show_catch_up
@@ -56,7 +55,7 @@ ADMIT_S: Final = 60.0
 _POLL_EVERY_S: Final = 0.2
 
 
-class BlankState(State, kw_only=True):
+class BlankState(RebuildState, kw_only=True):
     """What a rejoin with a new incarnation remembers.
 
     Attributes:
@@ -68,16 +67,11 @@ class BlankState(State, kw_only=True):
         allowed_again: How often a new leader was granted the permission.
     """
 
-    driver: str = ""
     starts: bool = False
     is_chosen: bool = False
     retires: bool = False
-    drained: bool = False
     old_incarnations: list[str] = msgspec.field(default=[], name="old_lives")
-    incarnation: str = ""
     allowed_again: int = 0
-    catch_up: CatchUp | None = None
-    proof: Proof | None = None
 
 
 class RejoinBlank(Rebuild):
@@ -112,11 +106,9 @@ class RejoinBlank(Rebuild):
             observed, node, lock_holder, starts=starts, is_asked=self._is_asked, discards=self.params.discards
         )
         return Plan(
-            cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
             findings=[*rules, SOURCE_AGREES],
             tier=Tier.SEVERE,
-            node=node,
             steps=[
                 *first,
                 *self._discarding,
@@ -161,7 +153,7 @@ class RejoinBlank(Rebuild):
             ),
             Step(name="admit", title=f"Wait until node {node} is a learner", do=self._admit),
             Step(name="replace", title=f"Wait until node {node} has caught up and votes again", do=self._replace),
-            *self._last_steps(self._prove),
+            *self._last_steps(),
         ]
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
@@ -236,7 +228,7 @@ class RejoinBlank(Rebuild):
             if self._is_admitted(observed):
                 return f"the leader has already admitted node {self._target}"
             self._check_source(run)
-            self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+            self._check_incarnation(status_if_up(run.client, self._target))
             if self.params.discards and run.client.status(self._target).can_discard:
                 discard_retired(run, self._target)
             leader = leader_without(observed, self._target)
@@ -259,7 +251,7 @@ class RejoinBlank(Rebuild):
                 )
                 self._allow(run)
             if not again():
-                self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+                self._check_incarnation(status_if_up(run.client, self._target))
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
         return f"node {self._target} is a member with its new incarnation"
 
@@ -273,7 +265,7 @@ class RejoinBlank(Rebuild):
         watch = Watch()
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
-                self._check_incarnation(status_if_up(run.client, self._target), self.state.incarnation)
+                self._check_incarnation(status_if_up(run.client, self._target))
                 watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
                 is_still = watch.still_s > STALL_S
@@ -300,10 +292,6 @@ class RejoinBlank(Rebuild):
         status = observed.status(self._target)
         knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
         return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
-
-    def _prove(self, run: Run) -> str:
-        self.state.proof = prove_equal(run, self._target)
-        return str(self.state.proof)
 
     def why_no_undo(self, run: Run) -> str | None:
         if not self.state.incarnation:

@@ -91,11 +91,9 @@ class ReplaceNode(Runbook):
         after = sorted({*voters, new} - {old})
         size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
         return Plan(
-            cluster=observed.cluster,
             what=f"replace node {old} of cluster {observed.cluster} with node {new}",
             findings=[*self._rules(observed, lock_holder), SOURCE_AGREES],
             tier=Tier.SEVERE,
-            node=old,
             steps=[
                 f"add node {new} ({address.raft}, {address.management}) as a learner, which does not change the quorum",
                 f"wait until it has caught up ({human_bytes(size)} of data)",

@@ -116,7 +116,6 @@ class RollingRestart(Runbook):
             )
 
         return Plan(
-            cluster=observed.cluster,
             what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
             findings=findings,
             steps=[sentence(node) for node in state.order],

@@ -140,7 +140,7 @@ class EtcdRejoin(Runbook):
             "compare the data of all members",
         ]
         what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
-        return Plan(cluster=observed.cluster, what=what, findings=findings, steps=steps, node=node, state=state)
+        return Plan(what=what, findings=findings, steps=steps, state=state)
 
     def steps(self) -> Sequence[Step]:
         node, driver, state = self.node, self.params.driver, self.state

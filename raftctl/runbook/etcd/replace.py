@@ -75,14 +75,12 @@ class EtcdReplace(Runbook):
         leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
         is_free = is_url_free and name not in names
         return Plan(
-            cluster=observed.cluster,
             what=f"replace node {old} of cluster {observed.cluster} with {name}",
             findings=[
                 *findings,
                 finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL"),
             ],
             steps=[*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"],
-            node=old,
             state=state,
         )
 

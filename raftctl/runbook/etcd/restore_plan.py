@@ -205,7 +205,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     if file is not None and session.settings.user is not None:
         notes.append("users, passwords and roles go back to those in the snapshot")
     what = f"restore cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
-    return Plan(cluster=cluster, what=what, findings=findings, steps=steps, notes=notes, state=state)
+    return Plan(what=what, findings=findings, steps=steps, notes=notes, state=state)
 
 
 def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:

@@ -39,13 +39,25 @@ from raftctl.errors import CtlError
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
 from raftctl.runbook.framework import Run, point_of_no_return
 from raftctl.runbook.state import State
+from raftctl.runbook.steps.catch_up import CatchUp
+from raftctl.runbook.steps.digest_proof import Proof
 from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.text import printable
 
 _RETIRED: Final = re.compile(r"retired-[0-9TZ-]+")
 
 
-class WipeState(State, kw_only=True):
+class RebuildState(State, kw_only=True):
+    """What every rebuild of a node remembers, with or without a wipe."""
+
+    driver: str = ""
+    incarnation: str = ""
+    drained: bool = False
+    catch_up: CatchUp | None = None
+    proof: Proof | None = None
+
+
+class WipeState(RebuildState, kw_only=True):
     """What a run knows of its wipe.
 
     Attributes:

@@ -108,7 +108,6 @@ class FileRunbook(Runbook):
         for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
             self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
         return Plan(
-            cluster=observed.cluster,
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
                 one_leader(observed),
