@@ -97,10 +97,12 @@ def _override(answer: str) -> str:
 
 
 def _doctor() -> str:
-    written = texts("rules")["doctor"]
-    rows = [
-        (f"`{rule}`" + (f" (`{title_of(rule)}`)" if title_of(rule) != rule else ""), written[rule], engines)
-        for rule, engines in doctor_rules().items()
-        if rule in written
-    ]
-    return table(("rule", "reports that", "engine"), rows)
+    written, blocks = texts("rules")["doctor"], []
+    for engine, title in (("both", "On both engines"), ("raft_engine", "On raft_engine"), ("etcd", "On etcd")):
+        rows = [
+            (f"`{rule}`" + (f" (`{title_of(rule)}`)" if title_of(rule) != rule else ""), written[rule])
+            for rule, its in doctor_rules().items()
+            if its == engine and rule in written
+        ]
+        blocks += [f"### {title}", table(("rule", "reports that"), rows)]
+    return "\n\n".join(blocks)

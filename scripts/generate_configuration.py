@@ -32,14 +32,30 @@ def page() -> str:
         {
             "node": table(_HEADS, node),
             "raft": table(_HEADS, raft),
-            "file": table(_HEADS, documented(ConfigFile)),
-            "context": table(_HEADS, documented(ContextEntry)),
-            "context-node": table(_HEADS, documented(NodeEntry)),
-            "environment": table(
-                ("variable", *_HEADS[1:]), [(f"`RAFTCTL_{name}`", *row) for name, row in VARIABLES.items()]
-            ),
+            "file": _without_defaults(ConfigFile),
+            "context": _without_defaults(ContextEntry),
+            "context-node": _without_defaults(NodeEntry),
+            "environment": _environment(),
         },
     )
+
+
+def _without_defaults(kind: type[msgspec.Struct]) -> str:
+    """Return a table for keys of which few have a default, so that it needs no column for defaults."""
+    notes = {"": "", "required": " This key is required."}
+    rows = [
+        (name, meaning + notes.get(default, f" The default is {default}.")) for name, default, meaning in documented(kind)
+    ]
+    return table(("key", "meaning"), rows)
+
+
+def _environment() -> str:
+    """Return the table of variables. Those that only stand for an option are listed in one sentence instead."""
+    plain = [name for name, (_, meaning) in VARIABLES.items() if meaning == f"As `--{name.lower().replace('_', '-')}`."]
+    rows = [(f"`RAFTCTL_{name}`", *row) for name, row in VARIABLES.items() if name not in plain]
+    names = ", ".join(f"`RAFTCTL_{name}`" for name in plain)
+    sentence = f"These variables set the [common option](cli.md#common-options) of the same name: {names}."
+    return f"{table(('variable', *_HEADS[1:]), rows)}\n\n{sentence}"
 
 
 def documented(kind: type[msgspec.Struct]) -> Iterator[tuple[str, str, str]]:

@@ -53,7 +53,7 @@ EXAMPLES: Final = {
 _COMMON_FIELDS: Final = ("expect",)
 _COMMON_PARAMETERS: Final = ("expect", "forward", "Idempotency-Key", "wait")
 """Of requests that change something; described once, above the routes."""
-_ACTION_REPLY: Final = "- Reply: 200 or 202, `ActionReply`"
+_ACTION_REPLY: Final = "Reply: `ActionReply` (200 or 202)"
 """The reply of most changes, which is also described above the routes."""
 COMMON: Final = 0.45
 """An error that a larger share of the routes can have is not repeated at each of them."""
@@ -70,11 +70,6 @@ def page() -> str:
     schemas = document["components"]["schemas"]
     counts = Counter(code for operation in operations.values() for code in _codes(operation))
     common = {code for code, count in counts.items() if count > COMMON * len(operations)}
-    errors = [
-        f"- `{code}` ({row.status}): {row.title}"
-        + (f" (deprecated name of `{row.present_code}`)" if row.present_code else "")
-        for code, row in sorted(PROBLEMS.items(), key=lambda item: (item[1].status, item[0]))
-    ]
     queries = {
         (one["name"], one.get("description", ""))
         for operation in operations.values()
@@ -85,11 +80,26 @@ def page() -> str:
         "queries": "\n".join(f"- `{name}`: {text}" for name, text in sorted(queries)),
         "routes": "\n".join(line for name, each in operations.items() for line in _route(name, each, schemas, common)),
         "replies": "\n".join(
-            line for name in _replied(operations.values(), schemas) for line in _reply(name, schemas[name])
+            line for name in _named_schemas(operations.values(), schemas) for line in _body(name, schemas[name])
         ),
-        "errors": "\n".join(errors),
+        "errors": "\n".join(_errors(common)),
     }
     return filled(PAGE, blocks)
+
+
+def _errors(common: set[str]) -> Iterator[str]:
+    yield textwrap.fill(f"These errors are too common to be listed at each route: {_spans(sorted(common))}.", 100)
+    for status in sorted({row.status for row in PROBLEMS.values()}):
+        yield f"\n**{status}**\n"
+        for code, row in sorted(PROBLEMS.items()):
+            if row.status == status:
+                yield f"- `{code}`: {row.title}" + (
+                    f" (deprecated name of `{row.present_code}`)" if row.present_code else ""
+                )
+
+
+def _spans(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def _codes(operation: Mapping[str, Any]) -> set[str]:
@@ -100,37 +110,31 @@ def _codes(operation: Mapping[str, Any]) -> set[str]:
 
 def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
     yield from [f"### {name}", "", *textwrap.wrap(operation["summary"], 100), ""]
-    for item in _route_facts(name, operation, schemas, common):
-        yield from textwrap.wrap(item, 100, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+    yield from (f"{fact}." for fact in _route_facts(name, operation, schemas, common))
     if name in EXAMPLES:
         yield from ["", "```console", f"$ curl -s {EXAMPLES[name]}", "```"]
     yield ""
 
 
 def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
-    yield f"- Role: `{operation['x-role']}`"
+    yield f"Role: `{operation['x-role']}`"
     shared = {"X-Raft-Cluster", "X-Raft-Node", *(() if name.startswith("GET ") else _COMMON_PARAMETERS)}
     parameters = [one for one in operation["parameters"] if one["name"] not in shared]
     for place, title in (("query", "Query"), ("header", "Headers")):
         if names := [f"`{one['name']}`" for one in parameters if one["in"] == place]:
-            yield f"- {title}: {', '.join(names)}"
+            yield f"{title}: {', '.join(names)}"
     for media, content in operation.get("requestBody", {}).get("content", {}).items():
-        if content["schema"]:
-            fields = _fields(schemas[_type(content["schema"])])
-            if fields:
-                yield f"- Body: `{{{', '.join(fields)}}}`"
-            for part in re.findall(r"\w+Operation", " ".join(fields)):
-                tag, text = schemas[part]["properties"]["op"]["enum"][0], schemas[part]["description"]
-                own = [field for field in _fields(schemas[part]) if not field.startswith("op:")]
-                yield f'- `{part}`: `{{op: "{tag}", {", ".join(own)}}}`. {text}'
-        else:
-            yield f"- Body: `{media}`"
+        if not content["schema"]:
+            yield f"Body: `{media}`"
+        elif fields := _fields(schemas[_type(content["schema"])]):
+            yield f"Body: `{{{fields}}}`"
     replies = {status: reply for status, reply in operation["responses"].items() if int(status) < 300 or status == "304"}
     kinds = dict.fromkeys(_content(reply) for reply in replies.values() if "content" in reply)
-    if (line := f"- Reply: {' or '.join(replies)}, {', '.join(kinds)}") != _ACTION_REPLY:
+    statuses = "" if list(replies) == ["200"] else f" ({' or '.join(replies)})"
+    if (line := f"Reply: {', '.join(kinds)}{statuses}") != _ACTION_REPLY:
         yield line
     if codes := sorted(_codes(operation) - common):
-        yield f"- Errors: {', '.join(f'`{code}`' for code in codes)}"
+        yield f"Errors: {_spans(codes)}"
 
 
 def _content(message: Mapping[str, Any]) -> str:
@@ -138,10 +142,15 @@ def _content(message: Mapping[str, Any]) -> str:
     return f"`{_type(content['schema'])}`" if content["schema"] else f"`{media}`"
 
 
-def _replied(operations: Iterable[Mapping[str, Any]], schemas: Mapping[str, Any]) -> list[str]:
-    """Return the schemas of replies and what these refer to, in order of their names."""
+def _named_schemas(operations: Iterable[Mapping[str, Any]], schemas: Mapping[str, Any]) -> list[str]:
+    """Return the schemas that replies and the fields of requests refer to, directly or not, in order of their names."""
     found: set[str] = set()
-    waiting = [reply for operation in operations for reply in operation["responses"].values()]
+    waiting = []
+    for operation in operations:
+        waiting += operation["responses"].values()
+        for content in operation.get("requestBody", {}).get("content", {}).values():
+            if content["schema"]:
+                waiting.append(_own_fields(schemas[_type(content["schema"])]))
     while waiting:
         names = set(re.findall(r"'#/components/schemas/(\w+)'", str(waiting.pop()))) - found
         found |= names
@@ -149,27 +158,34 @@ def _replied(operations: Iterable[Mapping[str, Any]], schemas: Mapping[str, Any]
     return sorted(found)
 
 
-def _reply(name: str, schema: Mapping[str, Any]) -> Iterator[str]:
+def _body(name: str, schema: Mapping[str, Any]) -> Iterator[str]:
     prose, _, attributes = schema.get("description", "").partition("Attributes:")
     text = " ".join(prose.split())
-    yield from [*textwrap.wrap(f"**{name}**{f': {text}' if text else ''}", 100), ""]
+    yield from [f"**{name}** `{{{_fields(schema)}}}`", *textwrap.wrap(text, 100), ""]
     parts = re.split(r"^ {4}(\w+): ", attributes, flags=re.MULTILINE)[1:]
     for field, meaning in zip(parts[::2], parts[1::2], strict=True):
         yield from textwrap.wrap(f"- `{field}`: {' '.join(meaning.split())}", 100, subsequent_indent="  ")
-    yield from ["", "```text"] if parts else ["```text"]
-    yield from [*textwrap.wrap(", ".join(_fields(schema)), 100, break_long_words=False), "```", ""]
+    if parts:
+        yield ""
 
 
-def _fields(schema: Mapping[str, Any]) -> list[str]:
+def _own_fields(schema: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: kind for name, kind in schema["properties"].items() if name not in _COMMON_FIELDS}
+
+
+def _fields(schema: Mapping[str, Any]) -> str:
+    """Return the fields of a body. Fields of one type are listed together."""
     required = schema.get("required", [])
-    return [
-        f"{name}{'' if name in required else '?'}: {_type(kind)}{' (deprecated)' if kind.get('deprecated') else ''}"
-        for name, kind in schema["properties"].items()
-        if name not in _COMMON_FIELDS
-    ]
+    by_type: dict[str, list[str]] = {}
+    for name, kind in _own_fields(schema).items():
+        remark = " (deprecated)" if kind.get("deprecated") else ""
+        by_type.setdefault(_type(kind), []).append(f"{name}{'' if name in required else '?'}{remark}")
+    return "; ".join(f"{', '.join(names)}: {kind}" for kind, names in by_type.items())
 
 
 def _type(schema: Mapping[str, Any]) -> str:
+    if "enum" in schema:
+        return " | ".join(f'"{value}"' for value in schema["enum"])
     if "$ref" in schema:
         return str(schema["$ref"].rpartition("/")[2])
     if "anyOf" in schema:

@@ -1,4 +1,4 @@
-"""Writes the table of metrics in docs/metrics.md, as a node of the test suite shows them."""
+"""Writes the tables of metrics in docs/metrics.md, as a node of the test suite shows them."""
 
 from __future__ import annotations
 
@@ -52,9 +52,11 @@ def _tls() -> NodeTls:
 def page() -> str:
     """Return the whole page."""
     text = example()
-    rows = []
+    rows: dict[str, list[tuple[str, str]]] = {}
     for name, meaning, kind in re.findall(r"^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)$", text, re.MULTILINE):
         labels = re.search(rf"^{name}{{(.*)}} ", text, re.MULTILINE)
         named = re.findall(r'(\w+)="', labels[1]) if labels else []
-        rows.append((f"`{name}`", kind, ", ".join(f"`{each}`" for each in named), meaning))
-    return filled(PAGE, {"metrics": table(("metric", "type", "labels", "meaning"), rows)})
+        braces = f" {{{', '.join(named)}}}" if named else ""
+        rows.setdefault(kind, []).append((f"`{name}`{braces}", meaning))
+    blocks = [f"## {kind.capitalize()}s\n\n{table(('metric', 'meaning'), each)}" for kind, each in rows.items()]
+    return filled(PAGE, {"metrics": "\n\n".join(blocks)})
