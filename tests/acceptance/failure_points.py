@@ -168,7 +168,7 @@ class Subject(abc.ABC):
         log = cluster.directory / "places"
         log.write_text("")
         fault = functools.partial(
-            plant, cluster.directory, log, *(case[:2] if case else ("", "")), self.pid_file(self.target)
+            plant, cluster.directory, log, *(case[:2] if case else ("", "")), self.pid_file(self.target), wait_s=timeout_s
         )
         done = forked.run(
             [*map(str, words), *SURE, "--timeout", f"{timeout_s:g}s"],

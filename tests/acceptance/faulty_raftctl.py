@@ -92,10 +92,11 @@ class Fault:
                 os.kill(pid, signal.SIGKILL)
 
 
-def plant(directory, log, place, fault, pid_file):
+def plant(directory, log, place, fault, pid_file, *, wait_s=WAIT_S):
     """Prepare this process. `pid_file` names the process of the node whose machine goes off."""
     os.chdir(directory)
     _install(Fault(log, place, fault, pid_file))
+    command.SEEN_S = catch_up.STALL_S = rejoin_blank.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = wait_s
 
 
 def _install(fault):
@@ -117,4 +118,3 @@ def _install(fault):
     original_enter, original_run_words = Run._enter, command.run_words
     Run._enter = lambda run, step, undo=False: fault.enter(original_enter, run, step, undo=undo)
     command.run_words = runbook.run_words = run_words
-    command.SEEN_S = catch_up.STALL_S = rejoin_blank.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = WAIT_S

@@ -9,20 +9,12 @@ from functools import partial
 
 import pytest
 
-from tests.acceptance.cluster import QUICK, Cluster, Load, Node, missing, wait_until
-from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.cluster import Cluster, Load, Node, missing, wait_until
 
 pytestmark = pytest.mark.full
 
 SHORT_TIMEOUTS = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
 """A paused node does not answer, however long one waits."""
-
-
-@pytest.fixture
-def cluster(make_cluster: ClusterMaker) -> Cluster:
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
-    return cluster
 
 
 def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
@@ -159,9 +151,7 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluste
     wait_until(lambda: take_writes(lost), "neither was stopped")
 
 
-def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(make_cluster: ClusterMaker):
-    cluster = make_cluster()  # the advice differs while the other two nodes have no leader
-    cluster.begin()
+def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(cluster: Cluster):
     cluster.raftctl("backup", "save", "last.raftbackup")
     node = cluster.followers()[0]
     node.kill()

@@ -62,10 +62,13 @@ def test_following_the_advice_repairs_real_nodes(make_cluster: ClusterMaker):
     management, raft = free_ports(2)
     corrected(node, f":{node.management_port}", f":{management}")
     corrected(node, node.raft_address, f"127.0.0.1:{raft}")
-    node.launch()
-    endpoints = [word for url in (f"http://127.0.0.1:{management}", cluster[1].url, cluster[2].url) for word in ("-e", url)]
+    node.management_port, node.raft_port = management, raft
+    node.speak(None)
+    node.start()
+    endpoints = [word for url in (node.url, cluster[1].url, cluster[2].url) for word in ("-e", url)]
     command = first_finding(cluster, *endpoints)["fix"].partition("if it moved permanently: raftctl ")[2]
     cluster.raftctl(*shlex.split(command), "--yes", *endpoints)
     cluster.raftctl("context", "refresh")
     cluster.raftctl("health", "--wait")
+    cluster.settled()  # a follower without the new address cannot reach the node
     assert [] == cluster.raftctl("doctor", "-o", "json").data["findings"]

@@ -11,7 +11,7 @@ import time
 import httpx
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, RAFT
+from tests.acceptance.cluster import DEADLINE_S, STEADY
 from tests.acceptance.deployed import Deployed, write_wheels
 from tests.acceptance.pages import Reader, calm, commands, sections
 from tests.samples import comparing
@@ -41,7 +41,7 @@ class Machines(Reader):
         self.turn_to("cluster.md", SET_UP)
         self.next()
         for settings in self._cluster.directory.glob("orders-*/node.toml"):
-            calm(settings, RAFT)
+            calm(settings, STEADY)
         self.next()
 
     def copy_tokens(self, *nodes):

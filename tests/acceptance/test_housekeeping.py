@@ -25,6 +25,10 @@ def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
     old, new = lived_in.leader().node_id, lived_in.followers()[0].node_id
     lived_in.raftctl("transfer-leader", "--to", str(new), "--reason", "patch night", "--yes")
     lived_in.settled()  # the next leader names its predecessor by the last entry in its log
+    wait_until(  # the audit log is written in the background
+        lambda: any(one["reason"] == "patch night" and one["cause"] for one in events(lived_in, "--kind", "election")),
+        "the history has the election",
+    )
     lived_in[new].kill()
     third = lived_in.leader(among=[node.node_id for node in lived_in if node.alive]).node_id
     warnings = lived_in.raftctl("history", "-o", "json").document["warnings"]
@@ -50,6 +54,7 @@ def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
 def test_retired_data_is_reported_and_removed(lived_in):
     node = lived_in.followers()[0]
     lived_in.raftctl("rejoin-node", str(node.node_id), *CONFIRMED)
+    lived_in.settled()  # doctor reports no retired data while a node still shows the run
     [directory] = node.data.glob("retired-*")
     assert directory.name in lived_in.raftctl("retired", "list").stdout
     findings = lived_in.raftctl("doctor", "-o", "json", code=None).data["findings"]

@@ -50,6 +50,7 @@ def test_our_engine(lived_in: LivedIn):
         finish(lived_in, "preflight mute hand-over", "drain 2")
         finish(lived_in, "restart-1 restart-2 restart-3", "rolling-restart")
         lived_in.lose(2)
+        lived_in.leader()  # the restart may have made node 2 the leader
         lived_in.start_empty(2)
         finish(lived_in, "preflight allow admit replace prove disarm", "rejoin-node 2 --blank")
         (new,) = lived_in.start_empty(5)

@@ -35,6 +35,7 @@ def test_nodes_that_move_one_after_another_are_found_and_nothing_is_lost(make_cl
             cluster.raftctl("member", "set-address", member, "--yes")
         cluster.raftctl("context", "refresh")
         cluster.raftctl("health", "--wait")
+        cluster.settled()  # a healthy follower may still lack the new address
     assert {node.url for node in cluster} == {*cluster.raftctl("context", "show", "-o", "json").data["endpoints"]}
     assert [] == cluster.raftctl("doctor", "-o", "json").data["findings"]
     assert [b"x"] * 3 == [cluster[1].read(f"before-{number}") for number in range(3)]
@@ -60,5 +61,6 @@ def test_nodes_that_all_moved_at_once_are_readdressed_offline_as_the_refusal_say
     for node in cluster:
         node.start()
     cluster.raftctl("health", "--wait")
+    cluster.settled()
     assert [] == cluster.raftctl("doctor", "-o", "json").data["findings"]
     assert b"x" == cluster[1].read("before")

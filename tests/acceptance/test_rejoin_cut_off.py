@@ -15,6 +15,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from raft_engine.common.limits import STALL_TIMEOUT_MS
 from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import Linked, linked_cluster
@@ -94,7 +95,8 @@ class Rejoined:
 @contextmanager
 def rejoined(make_cluster: ClusterMaker, count: int = 3) -> Iterator[Rejoined]:
     """Yield with writers at work; in the end the cluster must be whole, and nothing lost."""
-    with linked_cluster(make_cluster, count) as linked:
+    # Before it stops a node that is cut off, raftctl waits until the leader reports the stall.
+    with linked_cluster(make_cluster, count, stall_timeout_ms=STALL_TIMEOUT_MS) as linked:
         cluster = linked.cluster
         fill(cluster, 30)
         with Load(cluster, "load/") as load:

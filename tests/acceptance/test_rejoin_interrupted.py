@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Load, Node
+from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
 from tests.acceptance.rejoining import assert_nothing_lost, assert_whole, files, fill
@@ -119,7 +119,9 @@ def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(
     shutil.rmtree(node.data)
     node.start()
     others = [each.node_id for each in cluster if each is not node]
-    cluster.until_leader(lambda status: status["alarms"], "the loss is seen", among=others)
+    cluster.until_leader(
+        lambda status: "node_reverted" in [alarm["code"] for alarm in status["alarms"]], "the loss is seen", among=others
+    )
     running = gated.held_at("allow-next-revert", "rejoin-node", str(node.node_id), "--blank", *SURE, *LONG_TIMEOUT)
     running.kill()
     running.communicate(timeout=60)
@@ -145,7 +147,7 @@ def test_a_process_that_dies_while_a_request_is_on_its_way_costs_no_write(
     """Killed and started again at once; its request is lost. The run finishes with the leader there
     is then, or is undone.
     """
-    with gated_cluster(make_cluster, **QUICK) as gated:
+    with gated_cluster(make_cluster, **CALM) as gated:
         cluster = gated.cluster
         fill(cluster, 30)
         node = cluster.followers()[0]

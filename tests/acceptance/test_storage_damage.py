@@ -107,8 +107,8 @@ def test_a_wipe_that_is_killed_is_finished_by_repeating_it_or_by_the_next_start(
         allow(cluster, node)
         for number in (2, 3):  # rename 1 puts the plan in place, 2 and 3 move log and snapshots
             before = failing_calls(f"rename:signal=SIGKILL:when={number}")
-            killed = subprocess.run(
-                [*before, sys.executable, "-m", "raft_engine", *wipe], cwd=ROOT, capture_output=True, check=False
+            killed = subprocess.run(  # without -B, each new bytecode file would count as a rename
+                [*before, sys.executable, "-B", "-m", "raft_engine", *wipe], cwd=ROOT, capture_output=True, check=False
             )
             assert killed.returncode not in {0, 2}
             assert "a wipe or its undo was interrupted" in cluster.raft_engine("inspect", node.data, code=None).stdout
