@@ -14,6 +14,8 @@ import time
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol, TypeVar
 
+from raft_engine.common.tasks import Tasks
+
 T = TypeVar("T")
 
 
@@ -100,8 +102,7 @@ class _ThreadSignal:
 
 class _Awaited:
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[Any]] = set()
-        """An event loop has only weak references to its tasks."""
+        self._tasks = Tasks()
 
     def now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -119,10 +120,7 @@ class _Awaited:
         return work
 
     def start(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        task = asyncio.create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.start(work, name)
 
 
 class _Blocking:

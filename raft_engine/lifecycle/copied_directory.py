@@ -29,6 +29,7 @@ from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.deployment import here
+from raft_engine.common.tasks import wait_set
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
@@ -249,11 +250,7 @@ class CopiedDirectory:
         """Return whether no member connects to this node, which was the only voter when the copy
         was taken.
         """
-        try:
-            await asyncio.wait_for(self._contacted.wait(), ALONE_S)
-        except TimeoutError:
-            return True
-        return False
+        return not await wait_set(self._contacted, ALONE_S)
 
 
 def _addresses(known: Known) -> dict[PeerId, str]:

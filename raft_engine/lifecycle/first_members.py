@@ -5,12 +5,12 @@ or finds that it has started without this node.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from raft_engine.common.tasks import wait_set
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle import bootstrap
 from raft_engine.lifecycle.bootstrap import Ask
@@ -85,9 +85,7 @@ class FirstMembers:
             if problem is not None and str(problem) != logged:
                 logged = str(problem)
                 logger.info("waiting for the other initial members: %s", problem)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LATER_S if self.alarm is not None else RETRY_S):
-                    await self.start_requested.wait()
+            await wait_set(self.start_requested, LATER_S if self.alarm is not None else RETRY_S)
         self.alarm = None
         await self.restarted()
         self.settled.set()

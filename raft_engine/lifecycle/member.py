@@ -14,13 +14,13 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
 
 import msgspec
 
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import Tasks
 from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, WouldLose
@@ -146,18 +146,18 @@ class Member:
             )
         )
         self._responder = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._restart: asyncio.Task[None] | None = None
         self._first = FirstMembers(
-            data_dir, lambda: self._address, self._ask, self._responder.answer, self.init, self._restarted, self._run
+            data_dir, lambda: self._address, self._ask, self._responder.answer, self.init, self._restarted, self._tasks.start
         )
-        self._starts = KnownStarts(data_dir, self._run)
+        self._starts = KnownStarts(data_dir, self._tasks.start)
         self._boots = self._starts.boots
         self._copy = CopiedDirectory(data_dir, self._boots, self._ask)
         self._boots.is_muted = lambda: bool(self._copy.excluded)
         self._boots.is_unconfirmed = lambda: self._copy.is_unconfirmed
         self._boots.on_refused = lambda _peer, why: self._fence(why)
-        self._replaced = ReplacedClusters(data_dir, self._run, self._supersede)
+        self._replaced = ReplacedClusters(data_dir, self._tasks.start, self._supersede)
         self._cannot_start: tuple[Alarm, ...] = ()
         """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._data_elsewhere = ""
@@ -466,15 +466,15 @@ class Member:
         self._error = None
         self._end_retries()
         self._started(raft)
-        self._run(self._watch(raft))
-        self._run(self._watch_directory(raft))
+        self._tasks.start(self._watch(raft))
+        self._tasks.start(self._watch_directory(raft))
         if moved:
-            self._run(self._write_down_moved(raft, moved))
-        self._run(note_contacts(raft, self.data_dir, self._ask))
+            self._tasks.start(self._write_down_moved(raft, moved))
+        self._tasks.start(note_contacts(raft, self.data_dir, self._ask))
         if not self.identity.cluster_id:
-            self._run(self._join(raft))
+            self._tasks.start(self._join(raft))
         if self.identity.copied and not self.identity.fenced:
-            self._run(self._confirm_copy(raft))
+            self._tasks.start(self._confirm_copy(raft))
 
     async def _write_down_moved(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
@@ -546,11 +546,11 @@ class Member:
 
     def restart(self, halted: Raft) -> None:
         """Begin to restart a halted engine, unless it ends first."""
-        self._run(self._start_again(halted, "its data can be read again"))
+        self._tasks.start(self._start_again(halted, "its data can be read again"))
 
     def _plan_retry(self) -> None:
         if may_pass(self._error):
-            self._retry = self._run(self._retry_after(self.pauses.next_s()))
+            self._retry = self._tasks.start(self._retry_after(self.pauses.next_s()))
 
     async def _retry_after(self, pause_s: float) -> None:
         logger.warning("the engine will try to start again in %g s", pause_s)
@@ -597,7 +597,7 @@ class Member:
         if self.identity.fenced or self._is_closing:
             return
         if self.raft is not None:
-            self._run(self._copy.fence(self.raft, why, cluster_id))
+            self._tasks.start(self._copy.fence(self.raft, why, cluster_id))
         else:
             logger.critical("this node is excluded permanently: %s", why)
             self.data_dir.fence(why, cluster_id)  # before the engine starts
@@ -605,7 +605,7 @@ class Member:
     def _fence(self, why: str) -> None:
         """Fence this node, as a peer refuses it for running on an older copy of its directory."""
         if not (self.identity.fenced or self.raft is None or self._is_closing):
-            self._run(self._copy.fence(self.raft, why))
+            self._tasks.start(self._copy.fence(self.raft, why))
 
     async def _confirm_copy(self, raft: Raft) -> None:
         with contextlib.suppress(RaftError):  # the engine has ended; the next start asks again
@@ -701,7 +701,7 @@ class Member:
         raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
 
     def _on_start_request(self) -> None:
-        self._restart = self._run(self._restart_engine())
+        self._restart = self._tasks.start(self._restart_engine())
         self._first.start_requested.set()
 
     async def _restart_engine(self) -> None:
@@ -715,9 +715,3 @@ class Member:
         """Return when the engine runs with the first configuration."""
         if self._restart is not None:
             await asyncio.shield(self._restart)
-
-    def _run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task

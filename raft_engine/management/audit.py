@@ -12,14 +12,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Coroutine
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
 
+from raft_engine.common.tasks import Tasks
 from raft_engine.common.text import printable_json
 from raft_engine.management.access import Security
 from raft_engine.management.authentication import Caller
@@ -31,8 +31,6 @@ from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.unreadable import UNREADABLE
-
-T = TypeVar("T")
 
 REFUSALS: Final = frozenset({"unauthorized", "forbidden", "too_many_attempts"})
 """The codes of refused clients."""
@@ -66,7 +64,7 @@ class AuditLog:
         self._file = file
         self._node_id = node_id
         self._in_order = asyncio.Lock()
-        self._writing: set[asyncio.Task[Any]] = set()
+        self._writing = Tasks()
         self._refused: dict[str, int] = {}
         """For each address, the refusals since the last line about that address."""
         self._last_refusal: dict[str, ProblemError] = {}
@@ -122,14 +120,18 @@ class AuditLog:
             return
         self._refused[client] = 0
         self._timers[client] = asyncio.get_running_loop().call_later(COUNTING_S, self._log_refused, client)
-        self._start(self._write(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail))
+        self._writing.start(
+            self._write(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail)
+        )
 
     def _log_refused(self, client: str) -> None:
         self._timers.pop(client).cancel()
         count = self._refused.pop(client)
         last = self._last_refusal.pop(client, None)
         if last is not None:
-            self._start(self._write(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail))
+            self._writing.start(
+                self._write(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
+            )
 
     def change_access(self, before: Security, now: Security) -> None:
         """Write a line if the reloaded files have changed who may use this endpoint."""
@@ -137,14 +139,14 @@ class AuditLog:
         refuse = sorted((now.tls.refuse if now.tls else frozenset()) - (before.tls.refuse if before.tls else frozenset()))
         if old != new or refuse:
             granted, revoked = (sorted(f"{one.role} {one.name}" for one in some) for some in (new - old, old - new))
-            self._start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
+            self._writing.start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
 
     def note(self, event: str, **facts: object) -> None:
         """Write a line about an event that the node's log also reports. No caller waits for the
         line, and its loss raises no alarm.
         """
         if len(self._writing) < _WAITING_MAX // 2:
-            self._start(self._append(self._line({"event": event, **facts}).encode(), warns=False))
+            self._writing.start(self._append(self._line({"event": event, **facts}).encode(), warns=False))
 
     async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
         """Return the last lines, oldest first and without refused clients, and whether the log has
@@ -199,7 +201,7 @@ class AuditLog:
         if len(self._writing) > _WAITING_MAX:
             self.dropped += 1
             return False
-        appending = self._start(self._append(line))
+        appending = self._writing.start(self._append(line))
         if (await asyncio.wait([appending], timeout=WRITE_S))[0]:
             return appending.result()
         self._warn("the disk has not responded for one second")
@@ -223,12 +225,6 @@ class AuditLog:
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
-
-    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._writing.add(task)
-        task.add_done_callback(self._writing.discard)
-        return task
 
 
 def _address_of(scope: Scope) -> str:

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.tasks import wait_set
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.store_reads import Counts
@@ -62,11 +63,8 @@ class EventLog:
                 seen = self._count
                 yield b"".join(missed)
                 continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SIGN_OF_LIFE_S):
-                    await news.wait()
-                    continue
-            yield b": nothing new\n\n"
+            if not await wait_set(news, SIGN_OF_LIFE_S):
+                yield b": nothing new\n\n"
 
     def _number(self, last_id: str | None) -> int | None:
         """Return the number of an event of this process, or None if the event belongs to another

@@ -12,6 +12,7 @@ import asyncio
 from typing import Final
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import settle
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.types.bootstrap import BootstrapState
@@ -59,8 +60,7 @@ class Readiness:
         read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def done(outcome: Outcome) -> None:
-            if not read.done():
-                read.set_result(isinstance(outcome, ReadOutcome))
+            settle(read, isinstance(outcome, ReadOutcome))
 
         self._ticket = raft.submit_read(False, _CATCH_UP_MS, done)
         return read

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from raft_engine.common.tasks import wait_set
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.metrics import RaftMetrics, ServerState
@@ -75,11 +76,7 @@ class EnginesWatch:
         metrics = self._engine.current()
         if self.version == version and timeout_s > 0:
             if metrics.state is ServerState.SHUTDOWN:
-                try:
-                    async with asyncio.timeout(min(timeout_s, LOOK_S)):
-                        await self._changed.wait()
-                except TimeoutError:
-                    pass
+                await wait_set(self._changed, min(timeout_s, LOOK_S))
             else:
                 await self._engine.wait_change(self._engine.version, timeout_s)
         return self.current()

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import wait_set
 from raft_engine.errors import RaftError
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.state_machine import InThread
@@ -88,9 +89,7 @@ class QueryWatch:
                 if not changed.done() and (reply is None or reply.value != query.unless):
                     changed.set_result(reply)
             await asyncio.sleep(min(max(PAUSE_MIN_S, spent_s * BUSY_PAUSE), PAUSE_MAX_S))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)):
-                    await applied.wait()
+            await wait_set(applied, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S))
 
 
 def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Reply | None], float]:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raft_engine.common.forks import close_in_children
+from raft_engine.common.tasks import Tasks
 from raft_engine.transport.reporting import LogOnce
 
 BACKLOG: Final = 2048
@@ -30,10 +31,9 @@ class Acceptor:
     def __init__(self, make: Callable[[], asyncio.Protocol]) -> None:
         self._make = make
         self._log = LogOnce()
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._listener: socket.socket | None = None
         self._pause: asyncio.TimerHandle | None = None
-        self._opening: set[asyncio.Task[None]] = set()
+        self._opening = Tasks()
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Start listening, and return the real host and port.
@@ -58,7 +58,7 @@ class Acceptor:
 
     async def close(self) -> None:
         """Stop listening. No protocol is created afterwards. The caller closes the existing connections."""
-        if self._loop is None or self._listener is None:
+        if self._listener is None:
             return
         if self._pause is not None:
             self._pause.cancel()
@@ -69,7 +69,6 @@ class Acceptor:
             await asyncio.wait(self._opening)
 
     def _accept(self) -> None:
-        assert self._loop is not None
         assert self._listener is not None
         for _ in range(_PER_TURN):
             try:
@@ -86,11 +85,8 @@ class Acceptor:
                 return
             accepted.setblocking(False)
             close_in_children(accepted.fileno())
-            task = self._loop.create_task(self._open(accepted))
-            self._opening.add(task)
-            task.add_done_callback(self._opening.discard)
+            self._opening.start(self._open(accepted))
 
     async def _open(self, accepted: socket.socket) -> None:
-        assert self._loop is not None
         with contextlib.suppress(OSError):
             await self._loop.connect_accepted_socket(self._make, accepted)

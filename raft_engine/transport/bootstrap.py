@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import functools
 
+from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.connecting import connect
@@ -104,16 +105,13 @@ async def ask_once(
     lost: asyncio.Future[None] = loop.create_future()
 
     def on_frame(frame: bytes) -> None:
-        reply = decode_reply(frame)
-        if not answered.done():
-            answered.set_result(reply)
+        settle(answered, decode_reply(frame))
 
     def on_lost(reason: str) -> None:
         if not answered.done():
             answered.set_exception(ClosedError(f"{address} did not answer: {reason}"))
             answered.exception()  # the caller may have given up: asyncio would log it as never retrieved
-        if not lost.done():
-            lost.set_result(None)
+        settle(lost, None)
 
     make = functools.partial(Connection, on_frame, on_lost, frame_bytes_max=reply_bytes_max, queue_bytes_max=HELLO_BYTES_MAX)
     try:

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable
 
 from raft_engine.common.certificates import Certificate
+from raft_engine.common.tasks import settle
 from raft_engine.common.tls import Explanation, explain, node_name
 from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address
@@ -76,18 +77,13 @@ async def _connect_with_tls(
         if certificate is not None:
             tls.met(certificate, node_id)
         connection = make()
-        if not opened.done():
-            opened.set_result(connection)
+        settle(opened, connection)
         return connection
-
-    def fail(error: Exception) -> None:
-        if not opened.done():
-            opened.set_result(error)
 
     layer = TlsLayer(
         loaded.peers_out,
         admit,
-        fail,
+        lambda error: settle(opened, error),
         host=None if node_id is None else node_name(node_id, loaded.settings.domain),
         describe=lambda error: TransportError(note(explain(error, address, own=loaded.own)).detail),
     )
@@ -158,15 +154,10 @@ async def _presented(address: str) -> Certificate | None:
     seen: asyncio.Future[Certificate | None] = loop.create_future()
 
     def look(layer: TlsLayer) -> Connection:
-        if not seen.done():
-            seen.set_result(layer.certificate)
+        settle(seen, layer.certificate)
         raise _SeenError
 
-    def fail(_error: Exception) -> None:
-        if not seen.done():
-            seen.set_result(None)
-
-    layer = TlsLayer(context, look, fail)
+    layer = TlsLayer(context, look, lambda _error: settle(seen, None))
     try:
         await loop.create_connection(lambda: layer, *split_address(address))
     except OSError:

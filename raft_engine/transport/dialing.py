@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, FrameWriter
 from raft_engine.transport.connecting import DistrustError, NoTlsError, connect
@@ -180,12 +181,10 @@ class Link:
         if dialed is None:
             return
         dialed.closed.set_result(None)
-        if not dialed.settled.done():
-            dialed.settled.set_result(reason)
+        settle(dialed.settled, reason)
         if self.connection in {None, connection}:
             self.connection = None
-            if not self._over.done():
-                self._over.set_result(reason)
+            settle(self._over, reason)
 
     # -- other TLS settings ------------------------------------------------------------------------
 

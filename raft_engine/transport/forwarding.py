@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION
 from raft_engine.transport.connecting import connect
@@ -196,8 +197,7 @@ class ForwardingConnection:
             if why := self._tls.why_no_peer(self._connection.certificate, reply.node_id):
                 raise TransportError(f"{self.address} answers as node {reply.node_id}, but {why}")
             self._connection.frames_from_now_on(self._on_reply, FRAME_BYTES_MAX)
-            if not self._established.done():
-                self._established.set_result(None)
+            settle(self._established, None)
             return
         reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
         raise TransportError(f"{self.address} does not accept forwarded writes: {reason}")
@@ -213,5 +213,4 @@ class ForwardingConnection:
             self._established.set_exception(TransportError(f"{self.address} does not accept forwarded writes: {reason}"))
         detail = f"the connection to {self.address} broke: {reason}; the write may or may not be committed"
         for number, waiting in self._waiting.items():
-            if not waiting.done():
-                waiting.set_result(ForwardedReply(number, None, RefusalCode.OUTCOME_UNKNOWN, detail))
+            settle(waiting, ForwardedReply(number, None, RefusalCode.OUTCOME_UNKNOWN, detail))

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from raft_engine.common.tasks import Tasks
 from raft_engine.errors import TransportError
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.bootstrap import identify_peer
@@ -88,7 +89,7 @@ class Listener:
         self._starts: dict[Connection, Lineage] = {}
         """The starts that the peer behind each connection reported."""
         self._verifying: set[PeerId] = set()
-        self._answering: set[asyncio.Task[None]] = set()
+        self._answering = Tasks()
         self._all_gone = asyncio.Event()
 
     async def start(self, address: str) -> str:
@@ -234,7 +235,7 @@ class Listener:
             # no frame is expected before the welcome
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
             self._verifying.add(peer)
-            self._work(self._verify(connection, hello, peer, address))
+            self._answering.start(self._verify(connection, hello, peer, address))
 
     async def _verify(self, connection: Connection, hello: PeerHello, peer: PeerId, address: str) -> None:
         """Accept an unknown boot of a peer if the same boot answers at the member's address (docs/internals/design.md)."""
@@ -309,7 +310,7 @@ class Listener:
             self._reply_and_end(connection, Refused(refusal))
             return
         connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-        self._work(self._tell_status(connection, self.status, hello.digest_at))
+        self._answering.start(self._tell_status(connection, self.status, hello.digest_at))
 
     async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:
@@ -331,12 +332,7 @@ class Listener:
             self._reply_and_end(connection, Refused("it does not accept bootstrap requests"))
         else:
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._work(self._answer(connection, self.bootstrap, hello.request))
-
-    def _work(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._answering.add(task)
-        task.add_done_callback(self._answering.discard)
+            self._answering.start(self._answer(connection, self.bootstrap, hello.request))
 
     async def _answer(self, connection: Connection, bootstrap: BootstrapHandler, request: BootstrapRequest) -> None:
         try:

@@ -7,10 +7,10 @@ connection is closed. So no leader loses its followers.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from raft_engine.common.tasks import wait_set
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Link
 from raft_engine.transport.listener import Listener
@@ -25,7 +25,6 @@ class Renewal:
     """Renews the connections of one transport. `run` never returns."""
 
     def __init__(self, tls: NodeTls, links: Callable[[], Iterable[Link]], listener: Listener, log: LogOnce) -> None:
-        self._tls = tls
         self._links = links
         self._listener = listener
         self._log = log
@@ -50,9 +49,7 @@ class Renewal:
             self._listener.drop_distrusted()
             if is_done:
                 continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_S):
-                    await self._wanted.wait()
+            await wait_set(self._wanted, RETRY_S)
             self._wanted.set()
 
     async def _renew(self) -> bool:

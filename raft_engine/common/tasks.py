@@ -1,0 +1,34 @@
+"""Background tasks, and the waits and futures that asyncio has no single call for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class Tasks(set[asyncio.Task[Any]]):
+    """Holds tasks until they are done. An event loop has only weak references to its tasks."""
+
+    def start(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+        task = asyncio.create_task(work, name=name)
+        self.add(task)
+        task.add_done_callback(self.discard)
+        return task
+
+
+async def wait_set(event: asyncio.Event, timeout_s: float) -> bool:
+    """Wait until the event is set. Return False after the timeout."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            return await event.wait()
+    return False
+
+
+def settle(future: asyncio.Future[T], result: T) -> None:
+    """Set the result of a future, unless the future already has one or was cancelled."""
+    if not future.done():
+        future.set_result(result)
