@@ -336,13 +336,7 @@ _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYE
 
 
 def explain(
-    error: Exception,
-    other: str,
-    *,
-    own: Credentials | None = None,
-    host: str = "",
-    theirs: Certificate | None = None,
-    now: float | None = None,
+    error: Exception, other: str, *, own: Credentials | None = None, host: str = "", theirs: Certificate | None = None
 ) -> Explanation:
     """Return why a handshake with `other` failed, with the facts that decide it.
 
@@ -351,7 +345,7 @@ def explain(
         theirs: The other side's certificate, if it is known.
         now: This machine's clock. The default is the current time.
     """
-    now = time.time() if now is None else now
+    now = time.time()
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = _OF_VERIFY_CODE.get(error.verify_code, "other")
         return _distrusted(reason, error.verify_message, other, own or Credentials(), host, theirs, now)

@@ -11,8 +11,6 @@ from collections.abc import Callable
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.tcp import TcpTransport
-from raft_engine.types.ids import Incarnation, PeerId
-from raft_engine.types.messages import Message
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -29,7 +27,7 @@ class StoppedStatus:
         await self.close()
         transport = self._make()
         try:
-            await transport.start(_NoEvents())
+            await transport.start(None)
         except TransportError as error:
             logger.warning("members cannot ask this node for its status while its engine is stopped: %s", error)
             return
@@ -42,17 +40,3 @@ class StoppedStatus:
             return False
         await transport.close()
         return True
-
-
-class _NoEvents:
-    """The `TransportEvents` of a transport without peers."""
-
-    def message_received(self, sender: PeerId, message: Message) -> None: ...
-
-    def peer_connected(self, peer: PeerId) -> None: ...
-
-    def peer_lost(self, peer: PeerId, reason: str) -> None: ...
-
-    def peer_replaced(self, peer: PeerId, seen: Incarnation) -> None: ...
-
-    def peer_rolled_back(self, peer: PeerId, why: str) -> None: ...

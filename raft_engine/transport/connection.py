@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, cast
 
 from raft_engine.common.certificates import Certificate
@@ -29,6 +30,7 @@ _TLS_HANDSHAKE: Final = b"\x16\x03"
 """How TLS begins (RFC 8446, section 5.1); no frame has such a length."""
 
 
+@dataclass(eq=False, repr=False)
 class Connection(asyncio.Protocol):
     """A stream of length-prefixed frames.
 
@@ -37,20 +39,14 @@ class Connection(asyncio.Protocol):
     called when the connection is established. `on_lost` is called once, with the reason.
     """
 
-    def __init__(
-        self,
-        on_frame: Callable[[bytes], None],
-        on_lost: Callable[[str], None],
-        *,
-        frame_bytes_max: int,
-        queue_bytes_max: int,
-        on_open: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._on_frame = on_frame
-        self._on_open = on_open
-        self._on_lost = on_lost
-        self._frame_bytes_max = frame_bytes_max
-        self._queue_bytes_max = queue_bytes_max
+    on_frame: Callable[[bytes], None]
+    on_lost: Callable[[str], None]
+    _: KW_ONLY
+    frame_bytes_max: int
+    queue_bytes_max: int
+    on_open: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
         self._rest = bytearray()
@@ -68,8 +64,8 @@ class Connection(asyncio.Protocol):
 
     def frames_from_now_on(self, on_frame: Callable[[bytes], None], frame_bytes_max: int) -> None:
         """Finish the handshake: later frames go to `on_frame`."""
-        self._on_frame = on_frame
-        self._frame_bytes_max = frame_bytes_max
+        self.on_frame = on_frame
+        self.frame_bytes_max = frame_bytes_max
         self.is_established = True
 
     def abort_unless_established(self, reason: str) -> None:
@@ -85,7 +81,7 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if not self.is_open or transport is None:
             return False
-        if self._outgoing_bytes + transport.get_write_buffer_size() > self._queue_bytes_max:
+        if self._outgoing_bytes + transport.get_write_buffer_size() > self.queue_bytes_max:
             self.abort("queue full: the peer is not reading its messages")
             return False
         if not self._outgoing:
@@ -153,7 +149,7 @@ class Connection(asyncio.Protocol):
         self.host = str((transport.get_extra_info("peername") or ("unknown",))[0])
         self.is_open = True
         _tune(transport.get_extra_info("socket"))
-        self._on_open()
+        self.on_open()
 
     def data_received(self, data: bytes) -> None:
         buffer: bytes | bytearray = data
@@ -164,9 +160,9 @@ class Connection(asyncio.Protocol):
             if (
                 buffer is data
                 and self.is_open
-                and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self._frame_bytes_max
+                and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self.frame_bytes_max
             ):
-                self._on_frame(data)  # exactly one frame, as nearly always
+                self.on_frame(data)  # exactly one frame, as nearly always
                 return
             taken = self._take_frames(buffer)
         except TransportError as error:
@@ -186,13 +182,13 @@ class Connection(asyncio.Protocol):
         with memoryview(buffer) as view:
             while self.is_open and end - offset >= LENGTH.size:
                 (length,) = LENGTH.unpack_from(buffer, offset)
-                if not LENGTH.size <= length <= self._frame_bytes_max:
+                if not LENGTH.size <= length <= self.frame_bytes_max:
                     if buffer.startswith(_TLS_HANDSHAKE, offset):
                         raise TransportError("the other side speaks TLS, and this node does not")
-                    raise TransportError(f"frame length {length} is not between {LENGTH.size} and {self._frame_bytes_max}")
+                    raise TransportError(f"frame length {length} is not between {LENGTH.size} and {self.frame_bytes_max}")
                 if offset + length > end:
                     break
-                self._on_frame(bytes(view[offset : offset + length]))
+                self.on_frame(bytes(view[offset : offset + length]))
                 offset += length
         return offset
 
@@ -201,10 +197,10 @@ class Connection(asyncio.Protocol):
         self._transport = None
         self._outgoing, self._outgoing_bytes = [], 0
         self._rest = bytearray()
-        on_lost = self._on_lost
+        on_lost = self.on_lost
         # These callbacks may refer to this object, and would keep it in memory.
-        self._on_frame = self._on_lost = _ignore
-        self._on_open = _do_nothing
+        self.on_frame = self.on_lost = _ignore
+        self.on_open = _do_nothing
         on_lost(self._reason or (str(exc) if exc else "the other side closed the connection"))
 
 

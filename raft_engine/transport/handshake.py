@@ -21,6 +21,7 @@ etcd `rafthttp` compares cluster id, server version and receiver id on each new 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -205,43 +206,36 @@ class KindCheck(Protocol):
     def why_refused(self, announced: str) -> str: ...
 
 
+@dataclass(eq=False, repr=False)
 class Identity:
     """The identity of this node. `cluster_id` is a function, as a blank node learns its cluster id
     while it is listening.
     """
 
-    def __init__(
-        self,
-        cluster: str,
-        cluster_id: Callable[[], str],
-        me: PeerId,
-        boots: Boots | None = None,
-        replaces: Callable[[], Replaced] = lambda: (),
-        tls: NodeTls | None = None,
-        kind: KindCheck | None = None,
-    ) -> None:
-        pack_peer(me)
-        self._kind = kind
-        self.tls = tls or NodeTls()
-        self.boots = boots or Boots()
-        self._replaces = replaces
-        self.cluster = cluster
-        self.cluster_id = cluster_id
-        self.me = me
+    cluster: str
+    cluster_id: Callable[[], str]
+    me: PeerId
+    boots: Boots = field(default_factory=Boots)
+    replaces: Callable[[], Replaced] = lambda: ()
+    tls: NodeTls = field(default_factory=NodeTls)
+    kind: KindCheck | None = None
+
+    def __post_init__(self) -> None:
+        pack_peer(self.me)
 
     def hello(self, wanted: PeerId) -> PeerHello:
         own = msgspec.structs.asdict(self.welcome())
         return PeerHello(**own, wanted_node_id=wanted.node_id, wanted_incarnation=wanted.incarnation)
 
     def welcome(self) -> Welcome:
-        boots, kind = self.boots, self._kind.announced if self._kind else ""
+        boots, kind = self.boots, self.kind.announced if self.kind else ""
         return Welcome(
             WIRE_VERSION,
             self.cluster,
             self.cluster_id(),
             *self.me,
             boots.mine,
-            self._replaces(),
+            self.replaces(),
             boots.is_unconfirmed(),
             kind,
         )
@@ -259,4 +253,4 @@ class Identity:
             return f"it belongs to cluster {other.cluster!r}, not {self.cluster!r}"
         if other.cluster_id and cluster_id and other.cluster_id != cluster_id:
             return f"it belongs to another cluster named {self.cluster!r} (id {other.cluster_id}, not {cluster_id})"
-        return self._kind.why_refused(other.machine_kind) if self._kind else ""
+        return self.kind.why_refused(other.machine_kind) if self.kind else ""

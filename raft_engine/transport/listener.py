@@ -33,7 +33,7 @@ from raft_engine.transport.handshake import (
     decode_hello,
     encode_handshake,
 )
-from raft_engine.transport.member_status import STATUS_BYTES_MAX, StatusSource, why_status_refused
+from raft_engine.transport.member_status import STATUS_BYTES_MAX, StatusSource
 from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.transport.reporting import LogOnce, Reporter
 from raft_engine.transport.tls_port import TlsPort
@@ -295,22 +295,27 @@ class Listener:
         connection.send(encode_handshake(self.identity.welcome()))
 
     def _on_forward(self, connection: Connection, hello: ForwardHello) -> None:
-        me = self.identity
         if self.forwarded is None:
             self._reply_and_end(connection, Refused("this node does not accept forwarded writes"))
-        elif (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
-            self._reply_and_end(connection, Refused(f"{me.me} belongs to another cluster, or speaks another wire version"))
+        elif why := self._why_outsider(hello):
+            self._reply_and_end(connection, Refused(why))
         else:
             serve_writes(connection, self.forwarded)
-            connection.send(encode_handshake(me.welcome()))
+            connection.send(encode_handshake(self.identity.welcome()))
 
     def _on_status(self, connection: Connection, hello: StatusHello) -> None:
-        refusal = why_status_refused(hello, self.identity) if self.status else "this node does not serve status requests"
-        if self.status is None or refusal:
-            self._reply_and_end(connection, Refused(refusal))
-            return
-        connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-        self._answering.start(self._tell_status(connection, self.status, hello.digest_at))
+        if self.status is None:
+            self._reply_and_end(connection, Refused("this node does not serve status requests"))
+        elif why := self._why_outsider(hello):
+            self._reply_and_end(connection, Refused(why))
+        else:
+            connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
+            self._answering.start(self._tell_status(connection, self.status, hello.digest_at))
+
+    def _why_outsider(self, hello: ForwardHello | StatusHello) -> str:
+        own = self.identity
+        is_member = (hello.version, hello.cluster, hello.cluster_id) == (WIRE_VERSION, own.cluster, own.cluster_id())
+        return "" if is_member else f"{own.me} belongs to another cluster, or speaks another wire version"
 
     async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:

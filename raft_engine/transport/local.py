@@ -172,7 +172,7 @@ class LocalTransport:
     async def close(self) -> None:
         """Stop listening and close all connections; nothing is reported any more."""
         if self._reporter:
-            self._reporter.silence()
+            self._reporter.events = None
         self._peers = {}
         self._reached = {}
         self._network.remove(self._listen, self)

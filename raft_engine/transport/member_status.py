@@ -12,9 +12,8 @@ from typing import Final
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import ask_once
-from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.transport.handshake import Identity, Refused, StatusHello, StatusReply, encode_handshake
+from raft_engine.transport.handshake import Refused, StatusHello, StatusReply, encode_handshake
 from raft_engine.types.ids import NodeId
 
 STATUS_BYTES_MAX: Final = 1024 * 1024
@@ -22,14 +21,6 @@ StatusSource = Callable[[int | None], Awaitable[bytes]]
 """A function that returns the status of this node as JSON or, given an index, the node's digest at
 that entry.
 """
-
-
-def why_status_refused(hello: StatusHello, identity: Identity) -> str:
-    """Return why the dialer may not get the status, or "" if it may."""
-    me = identity
-    if (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
-        return f"{me.me} belongs to another cluster, or speaks another wire version"
-    return ""
 
 
 async def member_status(

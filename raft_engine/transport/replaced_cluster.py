@@ -17,17 +17,19 @@ Described in docs/disaster.md.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raft_engine.transport.handshake import PeerHello, Refused, Welcome
 from raft_engine.types.ids import PeerId
 from raft_engine.types.replaced import Replaced
 
 
+@dataclass(eq=False, repr=False)
 class Succession:
     """The replaced clusters that this node knows, and the cluster that has replaced this node's
     cluster.
 
-    Args:
+    Attributes:
         replaces: Returns the clusters that this cluster has replaced.
         learned: Called with another member's cluster id and the replaced clusters that the member
             knows.
@@ -35,30 +37,21 @@ class Succession:
             reason why the node must stop.
     """
 
-    def __init__(
-        self,
-        cluster_id: Callable[[], str] = lambda: "",
-        replaces: Callable[[], Replaced] = lambda: (),
-        learned: Callable[[str, Replaced], None] = lambda _cluster_id, _replaced: None,
-        superseded: Callable[[str, str], None] = lambda _cluster_id, _why: None,
-    ) -> None:
-        self._cluster_id = cluster_id
-        self._replaces = replaces
-        self._learned = learned
-        self._superseded = superseded
+    cluster_id: Callable[[], str] = lambda: ""
+    replaces: Callable[[], Replaced] = lambda: ()
+    learned: Callable[[str, Replaced], None] = lambda _cluster_id, _replaced: None
+    superseded: Callable[[str, str], None] = lambda _cluster_id, _why: None
+
+    def __post_init__(self) -> None:
         self.rivals: dict[PeerId, str] = {}
         """Running nodes of the other cluster, with a description of the conflict."""
 
-    @property
-    def replaces(self) -> Replaced:
-        return self._replaces()
-
     def refusal(self, peer: PeerId, hello: PeerHello, me: PeerId) -> Refused | None:
         """Return the refusal for a node of a replaced cluster. Return None for any other node."""
-        replaced = next((cluster for cluster in self._replaces() if cluster.cluster_id == hello.cluster_id), None)
+        replaced = next((cluster for cluster in self.replaces() if cluster.cluster_id == hello.cluster_id), None)
         if replaced is None:
             return None
-        cluster_id = self._cluster_id()
+        cluster_id = self.cluster_id()
         if replaced.is_still_running(peer, hello.boots):
             self.rivals[peer] = (
                 f"node {peer.node_id} of cluster {hello.cluster_id} never stopped, but cluster {cluster_id} took its place, so both run"
@@ -72,10 +65,10 @@ class Succession:
         if reply.is_rival:
             self.rivals[peer] = reply.reason
         elif reply.superseded_by:
-            why = f"cluster {self._cluster_id()} was given up, and cluster {reply.superseded_by} took its place"
-            self._superseded(reply.superseded_by, f"{why}, as node {peer.node_id} reports")
+            why = f"cluster {self.cluster_id()} was given up, and cluster {reply.superseded_by} took its place"
+            self.superseded(reply.superseded_by, f"{why}, as node {peer.node_id} reports")
 
     def accepted(self, other: PeerHello | Welcome) -> None:
         """Exchange the known replaced clusters with a member of this cluster that has connected."""
         if other.cluster_id and other.replaces:
-            self._learned(other.cluster_id, other.replaces)
+            self.learned(other.cluster_id, other.replaces)

@@ -55,13 +55,11 @@ class LogOnce:
 class Reporter:
     """A wrapper of `TransportEvents` that never raises, and reports nothing after `silence`."""
 
-    def __init__(self, events: TransportEvents, log: LogOnce) -> None:
+    def __init__(self, events: TransportEvents | None, log: LogOnce) -> None:
         self.misaddressed_count = 0
-        self._events: TransportEvents | None = events
+        self.events = events
+        """The receiver of the reports. Before the transport starts and after it closes, there is none."""
         self._log = log
-
-    def silence(self) -> None:
-        self._events = None
 
     def frame_received(
         self, reader: FrameReader, sender: PeerId, frame: bytes, *, counts: Callable[[Message], bool] | None = None
@@ -84,27 +82,27 @@ class Reporter:
             self.message_received(sender, message)
 
     def message_received(self, sender: PeerId, message: Message) -> None:
-        if self._events:
+        if self.events:
             try:
-                self._events.message_received(sender, message)
+                self.events.message_received(sender, message)
             except Exception as error:  # noqa: BLE001 (as in `_hand_over`, spared here because most reports are messages)
                 self._failed(message, error)
 
     def peer_connected(self, peer: PeerId) -> None:
-        if self._events:
-            self._hand_over(self._events.peer_connected, peer)
+        if self.events:
+            self._hand_over(self.events.peer_connected, peer)
 
     def peer_lost(self, peer: PeerId, reason: str) -> None:
-        if self._events:
-            self._hand_over(self._events.peer_lost, peer, reason)
+        if self.events:
+            self._hand_over(self.events.peer_lost, peer, reason)
 
     def peer_replaced(self, peer: PeerId, seen: Incarnation) -> None:
-        if self._events:
-            self._hand_over(self._events.peer_replaced, peer, seen)
+        if self.events:
+            self._hand_over(self.events.peer_replaced, peer, seen)
 
     def peer_rolled_back(self, peer: PeerId, why: str) -> None:
-        if self._events:
-            self._hand_over(self._events.peer_rolled_back, peer, why)
+        if self.events:
+            self._hand_over(self.events.peer_rolled_back, peer, why)
 
     def _hand_over(self, report: Callable[..., None], *what: object) -> None:
         try:

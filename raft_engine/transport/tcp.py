@@ -88,18 +88,26 @@ class TcpTransport:
         """Messages that were not sent: no connection, a full queue, or too large."""
         self._succession = succession or Succession()
         own_id = cluster_id if callable(cluster_id) else lambda: cluster_id
-        self._identity = Identity(cluster, own_id, me, boots, lambda: self._succession.replaces, tls, kind)
-        self._bootstrap = bootstrap
-        self._forwarded = forwarded
-        self._status = status
-        self._tells_only_status = status_only
+        self._identity = Identity(cluster, own_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind)
         self._moved = moved or {}
-        self._on_hello = on_hello
         self._backoff = Backoff(backoff_min_ms, backoff_max_ms)
         self._queue_bytes_max = queue_bytes_max
         self._log = LogOnce()
-        self._reporter: Reporter | None = None
-        self._listener: Listener | None = None
+        self._reporter = Reporter(None, self._log)
+        self._listener = Listener(
+            self._identity,
+            bootstrap,
+            self._reporter,
+            self._log,
+            queue_bytes_max,
+            on_hello,
+            self._address_of,
+            lambda: bool(self._links),
+            self._succession,
+            forwarded,
+            status,
+            status_only,
+        )
         self._links: dict[PeerId, tuple[Link, asyncio.Task[None]]] = {}
         self._first_addresses: dict[PeerId, str] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -109,7 +117,7 @@ class TcpTransport:
     @property
     def misaddressed_count(self) -> int:
         """Received frames for or from another incarnation, which were dropped."""
-        return self._reporter.misaddressed_count if self._reporter else 0
+        return self._reporter.misaddressed_count
 
     def connected_peers(self) -> set[PeerId]:
         """Return the peers to which this node has opened a connection that still works."""
@@ -132,32 +140,16 @@ class TcpTransport:
 
         await asyncio.gather(*(one(peer, address) for peer, address in addresses.items()))
 
-    async def start(self, events: TransportEvents) -> None:
-        """Begin to listen and to report.
+    async def start(self, events: TransportEvents | None) -> None:
+        """Begin to listen and to report. A transport without peers needs no `events`.
 
         Raises:
             TransportError: It is not possible to listen on the address.
         """
-        reporter = Reporter(events, self._log)
-        listener = Listener(
-            self._identity,
-            self._bootstrap,
-            reporter,
-            self._log,
-            self._queue_bytes_max,
-            self._on_hello,
-            self._address_of,
-            lambda: bool(self._links),
-            self._succession,
-            self._forwarded,
-            self._status,
-            status_only=self._tells_only_status,
-        )
+        self._reporter.events = events
         self._identity.boots.on_learned = self._on_start_learned
-        self.listening_on = await listener.start(self.listening_on)
-        self._reporter = reporter
-        self._listener = listener
-        renewal = Renewal(self._identity.tls, lambda: [link for link, _ in self._links.values()], listener, self._log)
+        self.listening_on = await self._listener.start(self.listening_on)
+        renewal = Renewal(self._identity.tls, lambda: [link for link, _ in self._links.values()], self._listener, self._log)
         self._renewing = asyncio.get_running_loop().create_task(renewal.run(), name="raft-renewal")
 
     def set_peers(self, peers: Mapping[PeerId, NodeAddress]) -> None:
@@ -191,11 +183,10 @@ class TcpTransport:
         found = self._links.get(peer)
         if found:
             found[0].drop_older(start)
-        if self._listener:
-            self._listener.drop_older(peer, start)
+        self._listener.drop_older(peer, start)
 
     def _dial(self, peer: PeerId, address: str) -> tuple[Link, asyncio.Task[None]]:
-        assert self._reporter is not None, "start comes before set_peers"
+        assert self._reporter.events is not None, "start comes before set_peers"
         deliver = functools.partial(self._reporter.frame_received, FrameReader(peer, self._identity.me), peer)
         link = Link(
             peer, address, self._identity, self._reporter, deliver, self._backoff, self._queue_bytes_max, self._succession
@@ -206,7 +197,7 @@ class TcpTransport:
         """Send a request over the connection to `target`. Send an answer over the connection on
         which its request arrived.
         """
-        found = self._incoming(target) if type(message) in RESPONSES else self._outgoing(target)
+        found = self._listener.answer_connection(target) if type(message) in RESPONSES else self._outgoing(target)
         if found is None:
             self.dropped_count += 1
             return
@@ -233,9 +224,6 @@ class TcpTransport:
         found = self._links.get(target)
         return (found[0].connection, found[0].writer) if found and found[0].connection else None
 
-    def _incoming(self, target: PeerId) -> tuple[Connection, FrameWriter] | None:
-        return self._listener.answer_connection(target) if self._listener else None
-
     def _queue(self, connection: Connection, frame: bytes) -> None:
         """Send the first frame since the last `flush` at once, because it is usually the only one.
         Later frames share a system call.
@@ -256,13 +244,11 @@ class TcpTransport:
 
     async def close(self) -> None:
         """Stop listening and close all connections; nothing is reported any more."""
-        if self._reporter:
-            self._reporter.silence()
+        self._reporter.events = None
         if self._renewing is not None:
             self._renewing.cancel()
             await asyncio.wait((self._renewing,))
         self.set_peers({})
         while self._ending:
             await asyncio.wait(self._ending)
-        if self._listener:
-            await self._listener.close()
+        await self._listener.close()
