@@ -16,6 +16,7 @@ import argparse
 import re
 import sys
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -45,7 +46,7 @@ from raft_engine.lifecycle.new_cluster import (
 )
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.service.served_class import state_kind_named
-from raft_engine.storage.backup_format import BackupDescription, LeftOut
+from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.log_id import entry_text
@@ -181,9 +182,7 @@ def _name_old_data(site: Site, retired: str) -> None:
 
 
 def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
-    def check(found: BackupDescription) -> None:
-        refuse_second_cluster(site, identity, found.membership.membership, tls)
-
+    check = partial(refuse_second_cluster, site, identity, tls=tls)
     with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description

@@ -343,7 +343,6 @@ def explain(
     Args:
         host: The name by which the other side was called.
         theirs: The other side's certificate, if it is known.
-        now: This machine's clock. The default is the current time.
     """
     now = time.time()
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -17,9 +17,11 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 
 import msgspec
 
+from raft_engine.common.start_position import CLUSTER_ID_BYTES
 from raft_engine.common.wording import listed
 from raft_engine.core.quorum import majority
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
@@ -37,7 +39,6 @@ from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, uniform
 
-CLUSTER_ID_BYTES = 16
 ELSEWHERE_HINT = Hint(
     "correct the directory's path, the link or the mount, and restart the node",
     'if that data belongs to another cluster, give the new cluster a different name with cluster="NAME"',
@@ -56,25 +57,23 @@ Raises:
 # -- answering requests ----------------------------------------------------------------------------
 
 
+@dataclass(eq=False, repr=False)
 class BootstrapResponder:
     """Answers bootstrap requests for one data directory; every change is durable before the
     answer.
 
-    Args:
+    Attributes:
         identity: Returns the identity stored in the directory.
         save: Replaces the identity durably.
         started: Called once when this node is asked to start.
     """
 
-    def __init__(
-        self, identity: Callable[[], Identity], save: Callable[[Identity], None], started: Callable[[], None]
-    ) -> None:
-        self._identity = identity
-        self._save = save
-        self._started = started
+    identity: Callable[[], Identity]
+    save: Callable[[Identity], None]
+    started: Callable[[], None]
 
     def answer(self, request: BootstrapRequest) -> BootstrapReply:
-        identity = self._identity()
+        identity = self.identity()
         if request.cluster != identity.cluster:
             error = f"this is node {identity.node_id} of cluster {identity.cluster!r}, not of {request.cluster!r}"
             return self._reply(error)
@@ -106,7 +105,7 @@ class BootstrapResponder:
                 cluster_id=request.cluster_id,
                 membership=request.membership,
             )
-            self._save(prepared)
+            self.save(prepared)
         return self._reply()
 
     def _start(self, identity: Identity, request: BootstrapStart) -> BootstrapReply:
@@ -114,8 +113,8 @@ class BootstrapResponder:
         if state is BootstrapState.BLANK or identity.cluster_id != request.cluster_id:
             return self._reply(f"is not prepared for cluster id {request.cluster_id[:8]}")
         if state is BootstrapState.PREPARED:
-            self._save(msgspec.structs.replace(identity, bootstrap_state=BootstrapState.STARTED))
-            self._started()
+            self.save(msgspec.structs.replace(identity, bootstrap_state=BootstrapState.STARTED))
+            self.started()
         return self._reply()
 
     def _abort(self, identity: Identity, request: BootstrapAbort) -> BootstrapReply:
@@ -128,11 +127,11 @@ class BootstrapResponder:
             blank = msgspec.structs.replace(
                 identity, bootstrap_state=BootstrapState.BLANK, cluster_id="", membership=EMPTY_MEMBERSHIP
             )
-            self._save(blank)
+            self.save(blank)
         return self._reply()
 
     def _reply(self, error: str = "") -> BootstrapReply:
-        identity = self._identity()
+        identity = self.identity()
         return BootstrapReply(
             identity.node_id,
             identity.incarnation,
@@ -175,7 +174,8 @@ async def initialise(
     elsewhere = started_without(known[me], known) if me in known else []
     if elsewhere:
         raise NotAllowed(f"{names(elsewhere)} already in a started cluster")
-    _must_all_answer(replies)
+    if silent := _refusals(replies):
+        raise InitializeError("member_unreachable", _each(silent), "start the node or correct its raft address")
     if all(reply.state is BootstrapState.BLANK for reply in known.values()) and (
         where := await asyncio.to_thread(data_elsewhere)
     ):
@@ -285,7 +285,7 @@ async def _prepare_all(
 ) -> None:
     request = BootstrapPrepare(cluster, cluster_id, membership)
     replies = await _ask_all(membership.nodes, request, ask)
-    refusals = {node_id: why for node_id, reply in replies.items() if (why := _why_not(reply))}
+    refusals = _refusals(replies)
     if not refusals:
         return
     were_blank = {
@@ -305,12 +305,10 @@ async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Memb
     """
     request = BootstrapStart(cluster, cluster_id)
     others = {node_id: address for node_id, address in membership.nodes.items() if node_id != me}
-    replies = await _ask_all(others, request, ask)
-    refusals = {node_id: why for node_id, reply in replies.items() if (why := _why_not(reply))}
+    refusals = _refusals(await _ask_all(others, request, ask))
     quorum = majority(len(membership.nodes))
     if len(others) - len(refusals) + 1 >= quorum:
-        own = await _ask_all({me: membership.nodes[me]}, request, ask)
-        refusals.update({node_id: why for node_id, reply in own.items() if (why := _why_not(reply))})
+        refusals |= _refusals(await _ask_all({me: membership.nodes[me]}, request, ask))
     if refusals:
         raise InitializeError(
             "member_unreachable",
@@ -335,14 +333,10 @@ async def _ask_all(
     return dict(zip(members, replies, strict=True))
 
 
-def _must_all_answer(replies: Mapping[NodeId, BootstrapReply | TransportError]) -> None:
-    silent = {node_id: why for node_id, reply in replies.items() if (why := _why_not(reply))}
-    if silent:
-        raise InitializeError("member_unreachable", _each(silent), "start the node or correct its raft address")
-
-
-def _why_not(reply: BootstrapReply | TransportError) -> str:
-    return str(reply) if isinstance(reply, TransportError) else reply.error
+def _refusals(replies: Mapping[NodeId, BootstrapReply | TransportError]) -> dict[NodeId, str]:
+    """Return the reason for each node that has refused or has not answered."""
+    reasons = {node: str(reply) if isinstance(reply, TransportError) else reply.error for node, reply in replies.items()}
+    return {node: why for node, why in reasons.items() if why}
 
 
 def _each(reasons: Mapping[NodeId, str]) -> str:

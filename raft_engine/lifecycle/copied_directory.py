@@ -62,6 +62,8 @@ class CopiedDirectory:
     def __init__(self, data_dir: DataDir, boots: Boots, ask: Ask) -> None:
         self._data_dir = data_dir
         self._boots = boots
+        boots.is_muted = lambda: bool(self.excluded)
+        boots.is_unconfirmed = lambda: data_dir.identity.copied is not Copied.NO
         self._ask = ask
         self._waits_for = ""
         self._contacted_by: set[PeerId] = set()
@@ -83,11 +85,6 @@ class CopiedDirectory:
         if identity.copied is Copied.NO:
             return ""
         return "its data directory was copied" + (" from a running node" if identity.copied is Copied.RUNNING else "")
-
-    @property
-    def is_unconfirmed(self) -> bool:
-        """Whether the directory is a copy on which the node has not participated."""
-        return self._data_dir.identity.copied is not Copied.NO
 
     def alarms(self) -> list[Alarm]:
         """Return the alarms about the directory."""

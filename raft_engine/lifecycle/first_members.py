@@ -58,6 +58,7 @@ class FirstMembers:
     def __post_init__(self) -> None:
         self.alarm: Alarm | None = None
         self.settled = asyncio.Event()
+        """Set when the cluster is formed, or is found to have started without this node."""
         self.start_requested = asyncio.Event()
         self._forming: asyncio.Task[None] | None = None
 

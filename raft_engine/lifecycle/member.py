@@ -15,6 +15,7 @@ import contextlib
 import logging
 import secrets
 from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
 
 import msgspec
 
@@ -81,10 +82,11 @@ class OlderMemberError(RaftError):
         self.peer = peer
 
 
+@dataclass(eq=False, repr=False)
 class Member:
     """Owns an open `DataDir`. Call `start_raft` first and `close` at the end.
 
-    Args:
+    Attributes:
         on_failure: Called when the engine has failed and the next start is possible.
         make_state_machine: Called each time the engine starts.
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
@@ -94,21 +96,20 @@ class Member:
         release_state_machine: Called in a thread when an engine has ended or could not start.
     """
 
-    def __init__(
-        self,
-        data_dir: DataDir,
-        config: Config,
-        *,
-        listen_raft: str,
-        address: NodeAddress,
-        make_state_machine: Callable[[], StateMachine],
-        release_state_machine: Callable[[], None] = lambda: None,
-        on_failure: Callable[[], None] = lambda: None,
-        started: Callable[[Raft], None] = lambda _raft: None,
-        forwarded: Submit | None = None,
-        tls: NodeTls | None = None,
-        status: StatusSource | None = None,
-    ) -> None:
+    data_dir: DataDir
+    config: Config
+    _: KW_ONLY
+    listen_raft: str
+    address: NodeAddress
+    make_state_machine: Callable[[], StateMachine]
+    release_state_machine: Callable[[], None] = lambda: None
+    on_failure: Callable[[], None] = lambda: None
+    started: Callable[[Raft], None] = lambda _raft: None
+    forwarded: Submit | None = None
+    tls: NodeTls = field(default_factory=NodeTls)
+    status: StatusSource | None = None
+
+    def __post_init__(self) -> None:
         self.raft: Raft | None = None
         self.last_metrics: RaftMetrics | None = None
         """The last metrics of a stopped engine."""
@@ -117,19 +118,8 @@ class Member:
         """The next start of a failed engine. An operator's stop or wipe calls it off."""
         self.pauses = Pauses()
         self.engine_starts = 0
-        """The number of engine starts in this process."""
-        self.data_dir = data_dir
-        self.kind = KindGuard(data_dir)
-        self._config = config
-        self._listen_raft = listen_raft
-        self._address = address
-        self._make_state_machine = make_state_machine
-        self._release_state_machine = release_state_machine
-        self._on_failure = on_failure
-        self._started = started
-        self._forwarded = forwarded
-        self._tls = tls or NodeTls()
-        self._status = status
+        """The number of engine starts in this process. With the boot counter it identifies a run of the engine."""
+        self.kind = KindGuard(self.data_dir)
         self._moved: dict[NodeId, str] = {}
         """Raft addresses that override the configuration; shared with the transport."""
         self._lock = asyncio.Lock()
@@ -139,25 +129,31 @@ class Member:
                 self.identity.cluster,
                 lambda: self.identity.cluster_id,
                 self.me,
-                self._listen_raft,
-                status=self._status,
-                tls=self._tls,
+                self.listen_raft,
+                status=self.status,
+                tls=self.tls,
                 status_only=True,
             )
         )
-        self._responder = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
+        self._responder = BootstrapResponder(
+            lambda: self.data_dir.identity, self.data_dir.save_identity, self._on_start_request
+        )
         self._tasks = Tasks()
         self._restart: asyncio.Task[None] | None = None
-        self._first = FirstMembers(
-            data_dir, lambda: self._address, self._ask, self._responder.answer, self.init, self._restarted, self._tasks.start
+        self.first = FirstMembers(
+            self.data_dir,
+            lambda: self.address,
+            self._ask,
+            self._responder.answer,
+            self.init,
+            self._restarted,
+            self._tasks.start,
         )
-        self._starts = KnownStarts(data_dir, self._tasks.start)
+        self._starts = KnownStarts(self.data_dir, self._tasks.start)
         self._boots = self._starts.boots
-        self._copy = CopiedDirectory(data_dir, self._boots, self._ask)
-        self._boots.is_muted = lambda: bool(self._copy.excluded)
-        self._boots.is_unconfirmed = lambda: self._copy.is_unconfirmed
+        self._copy = CopiedDirectory(self.data_dir, self._boots, self._ask)
         self._boots.on_refused = lambda _peer, why: self._fence(why)
-        self._replaced = ReplacedClusters(data_dir, self._tasks.start, self._supersede)
+        self._replaced = ReplacedClusters(self.data_dir, self._tasks.start, self._supersede)
         self._cannot_start: tuple[Alarm, ...] = ()
         """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._data_elsewhere = ""
@@ -191,8 +187,7 @@ class Member:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        waits = self._first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED
-        alarms = (self._first.alarm,) if waits and self._first.alarm is not None else ()
+        alarms = () if self.first.alarm is None or self.bootstrap_state is BootstrapState.STARTED else (self.first.alarm,)
         if bootstrap.waits_to_join(self.identity):
             alarms = (self._not_added(),)
         return (*alarms, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
@@ -210,7 +205,7 @@ class Member:
 
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
-        address = f"{self.me.node_id}={self._address.raft},{self._address.management}"
+        address = f"{self.me.node_id}={self.address.raft},{self.address.management}"
         return Alarm(
             "not_added", detail, Hint(run("on a node of that cluster", "raftctl member add", address)), self.me.node_id
         )
@@ -219,7 +214,7 @@ class Member:
 
     def use(self, config: Config, listen_raft: str, address: NodeAddress) -> None:
         """Use other settings from the next start of the engine."""
-        self._config, self._listen_raft, self._address = config, listen_raft, address
+        self.config, self.listen_raft, self.address = config, listen_raft, address
 
     async def start_raft(self) -> None:
         """Start the engine unless it runs.
@@ -316,7 +311,11 @@ class Member:
         return retired_to
 
     async def restore(self, retired: str) -> str:
-        """Undo a wipe. Return the name of the directory with the data written since."""
+        """Undo a wipe. Return the name of the directory with the data written since.
+
+        Raises:
+            StorageError: There is no such data, or the node has continued since.
+        """
         async with self._lock:
             await self._keep_stopped()
             aside = await asyncio.to_thread(self.data_dir.restore_retired, retired)
@@ -373,7 +372,7 @@ class Member:
     async def close(self) -> None:
         """Stop everything and release the directory."""
         self._is_closing = True
-        self._first.cancel()
+        self.first.cancel()
         await self._restarted()
         async with self._lock:
             self._end_retries()
@@ -423,7 +422,7 @@ class Member:
             await asyncio.to_thread(self.data_dir.name_boot, secrets.token_hex(8))
             self._is_boot_named = True
         is_empty = self.bootstrap_state is BootstrapState.BLANK and not bootstrap.waits_to_join(self.identity)
-        self._data_elsewhere = await asyncio.to_thread(self._first.data_elsewhere, is_member=True) if is_empty else ""
+        self._data_elsewhere = await asyncio.to_thread(self.first.data_elsewhere, is_member=True) if is_empty else ""
         await asyncio.to_thread(self._open_stores)
         moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
@@ -431,28 +430,28 @@ class Member:
             self.identity.cluster,
             lambda: self.identity.cluster_id,
             self.me,
-            self._listen_raft,
+            self.listen_raft,
             bootstrap=self._answer,
             on_hello=self._on_hello,
             boots=self._boots,
             kind=self.kind,
             succession=self._replaced.succession,
-            forwarded=self._forwarded,
-            status=self._status,
-            tls=self._tls,
+            forwarded=self.forwarded,
+            status=self.status,
+            tls=self.tls,
             moved=self._moved,
-            backoff_min_ms=self._config.reconnect_backoff_min_ms,
-            backoff_max_ms=self._config.reconnect_backoff_max_ms,
+            backoff_min_ms=self.config.reconnect_backoff_min_ms,
+            backoff_max_ms=self.config.reconnect_backoff_max_ms,
         )
         try:
             if self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced:
                 await transport.introduce(self._other_voters(), INTRODUCTION_S)
             raft = await Raft.start(
-                self._config,
+                self.config,
                 self.me,
                 log=self.data_dir.log,
                 snapshots=self.data_dir.snapshots,
-                state_machine=self._make_state_machine(),
+                state_machine=self.make_state_machine(),
                 transport=transport,
                 excluded=self._copy.excluded,
                 names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
@@ -465,7 +464,7 @@ class Member:
         self.engine_starts += 1
         self._error = None
         self._end_retries()
-        self._started(raft)
+        self.started(raft)
         self._tasks.start(self._watch(raft))
         self._tasks.start(self._watch_directory(raft))
         if moved:
@@ -505,7 +504,7 @@ class Member:
             raise
 
     def _close_stores(self) -> None:
-        self._release_state_machine()
+        self.release_state_machine()
         self.data_dir.close_stores()
 
     async def _stop(self, reason: str) -> None:
@@ -529,7 +528,7 @@ class Member:
         if raft.is_rolled_back and raft.fatal is not None:
             await self._copy.fence(raft, raft.fatal)
         if raft.fatal is not None and self.raft is None:
-            self._on_failure()
+            self.on_failure()
 
     async def _watch_directory(self, raft: Raft) -> None:
         """End the engine when its directory is gone: writes to its open files would be lost."""
@@ -586,7 +585,7 @@ class Member:
         self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
         self._plan_retry()
         if self.final_failure():
-            self._on_failure()
+            self.on_failure()
 
     # -- fencing -----------------------------------------------------------------------------------
 
@@ -649,8 +648,8 @@ class Member:
         Raises:
             InitializeError: A node is unreachable, or refuses the request.
         """
-        members = {node_id: self._tls.secured(address) for node_id, address in members.items()}
-        await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self._first.data_elsewhere)
+        members = {node_id: self.tls.secured(address) for node_id, address in members.items()}
+        await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self.first.data_elsewhere)
         await self._restarted()
 
     async def abort_init(self) -> None:
@@ -669,20 +668,14 @@ class Member:
         """
         return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
 
-    def begin_bootstrap(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Participate in forming a cluster with exactly these members, unless this node already
-        belongs to a cluster. The member with the lowest id initiates the bootstrap.
-        """
-        self._first.begin(members)
-
     async def settled(self) -> None:
         """Return when the cluster is formed, or is found to have started without this node."""
-        await self._first.settled.wait()
+        await self.first.settled.wait()
 
     async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
-        if address == self._address.raft:
+        if address == self.address.raft:
             return self._responder.answer(request)
-        reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
+        reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self.tls)
         return msgspec.structs.replace(reply, error=reply.error or self.kind.why_refused(reply.machine_kind))
 
     async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
@@ -695,14 +688,14 @@ class Member:
         raft_address = self._moved.get(node_id, address.raft)
         hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me, digest_at)
         try:
-            return await member_status(raft_address, hello, ASK_TIMEOUT_S, self._tls, node_id)
+            return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
         except ClosedError:
             reply = await self._ask(raft_address, BootstrapQuery(self.identity.cluster))
         raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
 
     def _on_start_request(self) -> None:
         self._restart = self._tasks.start(self._restart_engine())
-        self._first.start_requested.set()
+        self.first.start_requested.set()
 
     async def _restart_engine(self) -> None:
         await asyncio.sleep(REPLY_FLUSH_S)

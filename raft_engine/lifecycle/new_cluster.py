@@ -18,7 +18,7 @@ from typing import NamedTuple
 import msgspec
 
 from raft_engine.common.deployment import command_line
-from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
+from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.kind_guard import check_kind, write_mark
@@ -35,7 +35,7 @@ from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.log_reading import last_readable
 from raft_engine.types.ids import Boot, Incarnation, LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import NodeAddress
+from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.replaced import KnownBoot, ReplacedCluster
 
 _FILES = Files()
@@ -129,7 +129,7 @@ def begin_with_backup(
     *,
     replaces: bool = False,
     cluster_id: str = "",
-    check: Callable[[BackupDescription], None] = lambda _found: None,
+    check: Callable[[Membership], None] = lambda _members: None,
 ) -> Begun:
     """Turn a locked directory into the directory of the only voter of a new cluster that has the
     backup's state.
@@ -137,7 +137,7 @@ def begin_with_backup(
     Args:
         replaces: Whether nodes of the old cluster that start again must stop.
         cluster_id: The id of the new cluster. With "", a random id is generated.
-        check: Called before anything is changed. It may raise an exception.
+        check: Called with the backup's members before anything is changed. It may raise an exception.
 
     Raises:
         Damaged: The backup is corrupt or incomplete.
@@ -152,7 +152,7 @@ def begin_with_backup(
             path=name,
             hint="restore it with the program that made it",
         )
-    check(found)
+    check(found.membership.membership)
     ends = [found.last_log_id, _last_entry(site.directory)]
     term, index = first_numbers(max(end.term for end in ends), max(end.index for end in ends), _FILES.utc_now().timestamp())
     base = LogId(Term(term), site.node_id, LogIndex(index))
@@ -282,7 +282,7 @@ def follow_plan(
     )
     chosen = plan.survivor(plan.chosen)
     assert chosen is not None, "the chosen node is a survivor"
-    last = _last_of(chosen)
+    last = LogId(Term(chosen.last.term), NodeId(chosen.last.node_id), LogIndex(chosen.last.index))
     new = Identity(
         site.cluster,
         site.node_id,
@@ -301,10 +301,6 @@ def follow_plan(
     )
     write_mark(site.directory, kind.machine.mark)
     return retired
-
-
-def _last_of(survivor: Survivor) -> LogId:
-    return LogId(Term(survivor.last.term), NodeId(survivor.last.node_id), LogIndex(survivor.last.index))
 
 
 def join(site: Site, cluster_id: str) -> str:

@@ -98,8 +98,7 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             complete = Path(scratch) / "backup"
             descriptor = os.open(complete, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
             with os.fdopen(descriptor, "wb") as stream:
-                for piece in encode_backup(description, encode_snapshot(meta, encode_state(view))):
-                    stream.write(piece)
+                stream.writelines(encode_backup(description, encode_snapshot(meta, encode_state(view))))
                 stream.flush()
                 os.fsync(stream.fileno())
         complete.rename(target)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from raft_engine.common.deployment import command_line
 from raft_engine.common.start_position import cluster_id_of
@@ -20,8 +20,6 @@ from raft_engine.storage.directory.replacement import UPLOAD_NAME
 from raft_engine.storage.files import Files, disk_errors, open_file
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.membership import NodeAddress
-
-_CHECKSUM_BYTES: Final = 32
 
 
 class Part(NamedTuple):

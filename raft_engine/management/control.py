@@ -12,18 +12,18 @@ from typing import Protocol
 
 from raft_engine.api.raft import Raft
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.store_reads import CountsReader
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.comparison import Comparison
-from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import Alarm, RaftMetrics
+from raft_engine.types.metrics import Alarm
 from raft_engine.types.reply import Reply
 
 
@@ -52,9 +52,24 @@ class Application(Protocol):
 class NodeControl(Protocol):
     """One node. Every property may be read at any time, also while the engine is stopped."""
 
-    @property
-    def cluster(self) -> str:
-        """The name of the cluster."""
+    cluster: str
+    """The name of the cluster."""
+    node_id: NodeId
+    version: str
+    """The version of the program."""
+    member: Member
+    """Forms the cluster, wipes and restores the node's data, and asks the other members."""
+    security: Security
+    tls: NodeTls
+    """The TLS settings in use, and what handshakes have shown."""
+    audit: AuditLog
+    counts: CountsReader
+    has_store: bool
+    """Whether clients may use the store. Otherwise the state machine belongs to an application,
+    and `store` only has the keys of raftctl.
+    """
+    store: KeyValueStore
+    """The bundled state machine. It is another object after a wipe or a restart of the engine."""
 
     @property
     def cluster_id(self) -> str:
@@ -67,29 +82,10 @@ class NodeControl(Protocol):
         """For each cluster that this cluster replaced, the last entry that was taken over, by cluster id."""
 
     @property
-    def node_id(self) -> NodeId: ...
-
-    @property
     def incarnation(self) -> Incarnation: ...
 
     @property
     def boot_count(self) -> int: ...
-
-    @property
-    def engine_starts(self) -> int:
-        """The number of engine starts in this process. With the boot counter it identifies a run of
-        the engine.
-        """
-
-    @property
-    def version(self) -> str:
-        """The version of the program."""
-
-    @property
-    def bootstrap_state(self) -> BootstrapState:
-        """How far the node is in forming its cluster. BLANK and PREPARED mean that `init` was not
-        called yet, or did not complete.
-        """
 
     @property
     def advertised(self) -> NodeAddress:
@@ -104,25 +100,8 @@ class NodeControl(Protocol):
         """The settings in use, by their full names in node.toml. None of them is secret."""
 
     @property
-    def security(self) -> Security: ...
-
-    @property
-    def tls(self) -> NodeTls:
-        """The TLS settings in use, and what handshakes have shown."""
-
-    @property
-    def audit(self) -> AuditLog: ...
-
-    @property
-    def counts(self) -> CountsReader: ...
-
-    @property
     def raft(self) -> Raft | None:
         """The running engine; None while it is stopped or has failed."""
-
-    @property
-    def last_metrics(self) -> RaftMetrics | None:
-        """The last metrics of a stopped engine."""
 
     @property
     def fatal(self) -> str | None:
@@ -145,21 +124,9 @@ class NodeControl(Protocol):
         """The result of the last scrub of the running engine; None if there was none."""
 
     @property
-    def has_store(self) -> bool:
-        """Whether clients may use the store. Otherwise the state machine belongs to an application,
-        and `store` only has the keys of raftctl.
-        """
-
-    @property
     def application(self) -> Application | None:
         """The replicated class's side of `connect`, or None if the state machine is not a
         replicated class.
-        """
-
-    @property
-    def store(self) -> KeyValueStore:
-        """The bundled state machine. It is another object after a wipe or a restart of the
-        engine.
         """
 
     async def stop_raft(self) -> None:
@@ -170,30 +137,6 @@ class NodeControl(Protocol):
 
         Raises:
             RaftError: The data directory cannot be used.
-        """
-
-    async def wipe(self, recover_until: LogId, reason: str) -> str:
-        """Retire log, snapshots and state machine, and return their new directory. The vote is
-        kept. The engine must be stopped.
-        """
-
-    async def restore(self, retired: str) -> str:
-        """Undo a wipe. Return the directory with the data written since. The engine must be
-        stopped.
-
-        Raises:
-            StorageError: There is no such data, or the node has continued since.
-        """
-
-    async def retire(self) -> str:
-        """Set all data aside, including the vote and identity, and start empty with a new
-        incarnation.
-
-        Returns:
-            The directory with the old data.
-
-        Raises:
-            StorageFailed: The disk failed.
         """
 
     async def check_log(self) -> list[str]:
@@ -213,42 +156,12 @@ class NodeControl(Protocol):
             StorageFailed: The disk failed.
         """
 
-    async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Form the cluster with these initial members.
-
-        Raises:
-            InitializeError: A member is unreachable, or belongs to another cluster.
-        """
-
     async def take_backup(self, part: Part) -> Received:
         """Receive a part of a backup. After the last part, this empty node begins a new cluster.
 
         Raises:
             InitializeError: The node has data.
             StorageError: The backup cannot be used.
-        """
-
-    async def abort_init(self) -> None:
-        """Discard a preparation that was never started.
-
-        Raises:
-            InitializeError: The cluster has already started.
-        """
-
-    async def identify(self, node_id: NodeId, raft_address: str) -> PeerId:
-        """Return the peer that answers at this raft address, with its incarnation.
-
-        Raises:
-            InitializeError: No node answers, or the answering node has another id or belongs to
-                another cluster.
-        """
-
-    async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
-        """Return the status of another member as JSON.
-
-        Raises:
-            TransportError: The member does not answer in time.
-            OlderMemberError: The member runs an earlier version.
         """
 
     def request_shutdown(self) -> None:

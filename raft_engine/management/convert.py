@@ -31,7 +31,7 @@ def metrics_of(node: NodeControl) -> RaftMetrics:
     """
     if node.raft is not None:
         return node.raft.metrics()
-    last = node.last_metrics
+    last = node.member.last_metrics
     if last is None:
         return RaftMetrics(me=PeerId(node.node_id, node.incarnation), state=ServerState.SHUTDOWN, fatal=node.fatal)
     return RaftMetrics(
@@ -101,11 +101,11 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         node_id=node.node_id,
         incarnation=node.incarnation,
         boot_count=node.boot_count,
-        engine_starts=node.engine_starts,
+        engine_starts=node.member.engine_starts,
         version=node.version,
         advertised=_address_body(node.advertised),
-        birth=node.bootstrap_state.value,
-        bootstrap_state=node.bootstrap_state.value,
+        birth=node.member.bootstrap_state.value,
+        bootstrap_state=node.member.bootstrap_state.value,
         state=metrics.state.value,
         recovering=_recovery_body(metrics),
         term=metrics.term,

@@ -32,7 +32,7 @@ class Readiness:
 
     def __init__(self, node: NodeControl) -> None:
         self._node = node
-        self._engine_starts = node.engine_starts
+        self._engine_starts = node.member.engine_starts
         self._read: asyncio.Future[bool] | None = None
         """The read in progress. Its result says whether the node has caught up."""
         self._ticket: Ticket | None = None
@@ -44,7 +44,7 @@ class Readiness:
         if reason is not None or node.raft is None:
             self._forget()
             return reason
-        if self._engine_starts != node.engine_starts:
+        if self._engine_starts != node.member.engine_starts:
             self._forget()
         if self._read is None or (self._read.done() and not self._read.result()):
             self._read = self._begin_read(node.raft)
@@ -68,10 +68,10 @@ class Readiness:
     def _forget(self) -> None:
         """Make the next probe ask the leader again."""
         raft = self._node.raft
-        if raft is not None and self._ticket is not None and self._engine_starts == self._node.engine_starts:
+        if raft is not None and self._ticket is not None and self._engine_starts == self._node.member.engine_starts:
             raft.forget(self._ticket)
         self._read = self._ticket = None
-        self._engine_starts = self._node.engine_starts
+        self._engine_starts = self._node.member.engine_starts
 
 
 def _why_not_serving(node: NodeControl) -> str | None:
@@ -80,7 +80,7 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return f"the Raft engine failed: {node.fatal or metrics.fatal}"
     if node.raft is None:
         return "the Raft engine is stopped"
-    if node.bootstrap_state is not BootstrapState.STARTED:
+    if node.member.bootstrap_state is not BootstrapState.STARTED:
         return "the node is not initialised: it belongs to no cluster yet"
     if metrics.recovery is not None:
         return f"the node is recovering until its log holds entry {metrics.recovery.until.index}: {metrics.recovery.reason}"

@@ -45,12 +45,11 @@ from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.forwarding import Submit
-from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.comparison import Comparison
-from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.ids import Incarnation
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import Alarm, RaftMetrics
+from raft_engine.types.metrics import Alarm
 
 if TYPE_CHECKING:
     from raft_engine.management.http.server import ManagementServer
@@ -123,6 +122,8 @@ class Node:
         has_failed: Whether the node ends because its engine failed.
     """
 
+    version = __version__
+
     def __init__(
         self,
         config: NodeConfig,
@@ -137,6 +138,9 @@ class Node:
             config.data_dir, config.cluster, config.node_id, open_stores=False, snapshots_to_keep=config.snapshots_to_keep
         )
         self.config = config
+        self.cluster = config.cluster
+        self.node_id = config.node_id
+        self.has_store = host.has_store
         self.security = config.security
         self.tls = NodeTls(loaded_tls)
         self.tls.has_endpoint = bool(config.listen_management)
@@ -219,7 +223,7 @@ class Node:
                 node.node_id,
             )
         elif config.bootstrap is not None:
-            node.member.begin_bootstrap(config.bootstrap)
+            node.member.first.begin(config.bootstrap)
         return node
 
     async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
@@ -270,7 +274,7 @@ class Node:
             self.cluster,
             self.incarnation[:8],
             self.boot_count,
-            self.bootstrap_state,
+            self.member.bootstrap_state,
             f"{'http' if self.tls.loaded is None else 'https'}://{config.listen_management}" if self._server else "none",
             config.listen_raft,
             config.data_dir,
@@ -293,7 +297,7 @@ class Node:
                 self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
 
         raft.record_with(record)
-        if self.engine_starts == 1:
+        if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
         self._scrub = Scrub(
             raft, self.store, self.data_dir, self.member.ask_status, self.config.scrub_interval_s, self._host.program
@@ -361,24 +365,12 @@ class Node:
         return self._host.program
 
     @property
-    def has_store(self) -> bool:
-        return self._host.has_store
-
-    @property
     def application(self) -> Application | None:
         return self._host.application
 
     @property
-    def cluster(self) -> str:
-        return self.config.cluster
-
-    @property
     def cluster_id(self) -> str:
         return self.data_dir.identity.cluster_id
-
-    @property
-    def node_id(self) -> NodeId:
-        return self.config.node_id
 
     @property
     def incarnation(self) -> Incarnation:
@@ -391,18 +383,6 @@ class Node:
     @property
     def boot_count(self) -> int:
         return self.data_dir.identity.boot_count
-
-    @property
-    def engine_starts(self) -> int:
-        return self.member.engine_starts
-
-    @property
-    def version(self) -> str:
-        return __version__
-
-    @property
-    def bootstrap_state(self) -> BootstrapState:
-        return self.member.bootstrap_state
 
     @property
     def advertised(self) -> NodeAddress:
@@ -419,10 +399,6 @@ class Node:
     @property
     def raft(self) -> Raft | None:
         return self.member.raft
-
-    @property
-    def last_metrics(self) -> RaftMetrics | None:
-        return self.member.last_metrics
 
     @property
     def fatal(self) -> str | None:
@@ -461,15 +437,6 @@ class Node:
             self.member.use(config.raft, config.listen_raft, config.advertise)
         await self.member.start_raft()
 
-    async def wipe(self, recover_until: LogId, reason: str) -> str:
-        return await self.member.wipe(recover_until, reason)
-
-    async def restore(self, retired: str) -> str:
-        return await self.member.restore(retired)
-
-    async def retire(self) -> str:
-        return await self.member.retire()
-
     async def check_log(self) -> list[str]:
         return await asyncio.to_thread(log_problems, self.data_dir.path)
 
@@ -479,20 +446,8 @@ class Node:
     async def remove_retired(self, name: str) -> None:
         await asyncio.to_thread(remove_retired, self.data_dir.path, name, Files())
 
-    async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        await self.member.init(members)
-
     async def take_backup(self, part: Part) -> Received:
         return await self._upload.take(part)
-
-    async def abort_init(self) -> None:
-        await self.member.abort_init()
-
-    async def identify(self, node_id: NodeId, raft_address: str) -> PeerId:
-        return await self.member.identify(node_id, raft_address)
-
-    async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
-        return await self.member.ask_status(node_id, address)
 
     def request_shutdown(self) -> None:
         if self._ending is not None:

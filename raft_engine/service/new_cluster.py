@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import cast
@@ -32,7 +33,6 @@ from raft_engine.lifecycle.new_cluster import (
 )
 from raft_engine.service.program import machine_kind
 from raft_engine.service.state_machine import MachineMaker, MachineSource, is_object
-from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import NodeTls
@@ -84,10 +84,7 @@ def new_cluster(
     kind = state_kind_of(state_machine)
     with locked(site) as (identity, _retired, _was_interrupted):
         if backup is not None:
-
-            def check(found: BackupDescription) -> None:
-                refuse_second_cluster(site, identity, found.membership.membership, NodeTls())
-
+            check = partial(refuse_second_cluster, site, identity, tls=NodeTls())
             with opened(Path(backup)) as read:
                 retired = begin_with_backup(site, kind, read, str(backup), identity, check=check).retired
         else:

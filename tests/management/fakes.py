@@ -246,6 +246,7 @@ class FakeNode:
     settings = MappingProxyType({"cluster": "demo"})
 
     def __init__(self) -> None:
+        self.member = self
         self.bootstrap_state = BootstrapState.STARTED
         self.advertised = address(1)
         self.security = Security(hosts=frozenset({"127.0.0.1", "localhost", "testserver"}))

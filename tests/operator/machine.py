@@ -214,6 +214,6 @@ def install():
     perform = log_worker.perform
     log_worker.perform = lambda *what: kernel.current.process.wait_for_disk() or perform(*what)
     DataDir.__init__.__kwdefaults__["segment_bytes"] = 16 * 1024
-    version = Node.version.fget
-    Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version(node))
+    version = Node.version
+    Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version)
     DataDir.free_bytes = lambda _directory: 10**11

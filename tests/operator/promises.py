@@ -376,7 +376,11 @@ def _replace(world, command):
 
 
 def engine_run(machine):
-    return None if machine.node is None else (machine.node.incarnation, machine.node.boot_count, machine.node.engine_starts)
+    return (
+        None
+        if machine.node is None
+        else (machine.node.incarnation, machine.node.boot_count, machine.node.member.engine_starts)
+    )
 
 
 @promises("rolling-restart")

@@ -138,7 +138,7 @@ class World:
         if not free:
             return None
         machine = self.machine(free[0])
-        if machine.node is None or machine.node.cluster_id or machine.node.bootstrap_state != "blank":
+        if machine.node is None or machine.node.cluster_id or machine.node.member.bootstrap_state != "blank":
             self.note(f"node {machine.id} starts empty")
             machine.empty()
             machine.start()

@@ -60,7 +60,7 @@ async def test_a_failed_start_raises_an_alarm_with_the_rebuild_until_the_node_is
         assert (alarm.code, alarm.hint) == ("cannot_start", refusal.value.hint)
         assert next(step.command for step in alarm.hint_steps if step.command) == ("raftctl", "rejoin-node", "1")
         assert "--stopped" not in alarm.hint
-        await node.wipe(BARRIER, "its log is damaged")
+        await node.member.wipe(BARRIER, "its log is damaged")
         assert node.alarms == ()
     finally:
         await node.close()
@@ -73,7 +73,7 @@ async def test_a_node_that_stays_on_damage_can_be_wiped_and_started(files, patte
     node = await open_node(files, stays_on_damage=True, ends_on_failure=True)
     try:
         assert ([alarm.code for alarm in node.alarms], node.fatal, node.has_failed) == (["cannot_start"], None, False)
-        await node.wipe(BARRIER, "it is damaged")
+        await node.member.wipe(BARRIER, "it is damaged")
         await node.start_raft()
         assert node.raft.metrics().recovery.until == BARRIER
     finally:
@@ -88,7 +88,7 @@ async def test_a_wrong_vote_is_blamed_and_never_kept(files, is_foreign):
         async with running(files, 1) as (node,):
             await write(node)
             await node.stop_raft()
-            await node.wipe(BARRIER, "for a test")
+            await node.member.wipe(BARRIER, "for a test")
     wrong = vote.read_bytes()
     if is_foreign:
         shutil.rmtree(files.directory(1))
@@ -97,7 +97,7 @@ async def test_a_wrong_vote_is_blamed_and_never_kept(files, is_foreign):
         await node.stop_raft()
         vote.write_bytes(wrong)
         with pytest.raises(Damaged, match="another data directory" if is_foreign else "outdated"):
-            await node.wipe(BARRIER, "would keep the vote")
+            await node.member.wipe(BARRIER, "would keep the vote")
         with pytest.raises(Damaged):
             await node.start_raft()
         [alarm] = node.alarms

@@ -111,7 +111,7 @@ async def running(files, machine, node_id=1, *, host=None, reports_kind=True):
 async def fill(files, machine, writes, *, is_purged=False):
     """Give node 1 a cluster of its own with these writes. A replicated class writes by itself."""
     async with running(files, machine) as node:
-        await node.init({1: files.addresses[1]})
+        await node.member.init({1: files.addresses[1]})
         await until(lambda: node.raft.is_leader)
         for data in writes:
             await node.raft.client_write(data)
@@ -278,7 +278,7 @@ async def test_two_kinds_form_no_cluster(tmp_path):
     files = Files(tmp_path, 2)
     async with running(files, "disk") as first, running(files, Counter, 2):
         with pytest.raises(InitializeError, match="same state machine"):
-            await first.init(files.addresses)
+            await first.member.init(files.addresses)
 
 
 @pytest.mark.parametrize("is_wiped", [False, True], ids=["blank", "wiped"])
@@ -293,11 +293,11 @@ async def test_an_empty_node_of_another_kind_gets_no_log(tmp_path, caplog, own, 
                 await catch_up(leader, node)
                 await node.stop_raft()
                 await leader.raft.barrier()
-                await node.wipe(leader.raft.metrics().last_log, "test")
+                await node.member.wipe(leader.raft.metrics().last_log, "test")
             await leader.raft.trigger.allow_next_revert(2)
         async with running(files, other, 2) as node:
             with pytest.raises(InitializeError, match="same state machine"):
-                await leader.identify(2, node.advertised.raft)
+                await leader.member.identify(2, node.advertised.raft)
             if not is_wiped:
                 await add(leader, node)
             await until(lambda: "same state machine" in caplog.text)
@@ -315,7 +315,7 @@ async def test_the_data_of_a_leader_that_reports_no_kind_is_checked(tmp_path, ow
         async with running(files, other, 2) as node:
             await add(leader, node)
             await until(lambda: node.raft is None)
-            assert node.last_metrics.applied.index < 3
+            assert node.member.last_metrics.applied.index < 3
         async with running(files, own, 2) as node:
             await catch_up(leader, node)
 

@@ -50,7 +50,7 @@ async def client(files):
 
 
 async def lead(node: Node, files: Files) -> None:
-    await node.init(files.addresses)
+    await node.member.init(files.addresses)
     await node.raft.wait().state(ServerState.LEADER)
 
 
@@ -111,13 +111,13 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
     (tmp_path / "current").symlink_to("2")
     async with running(files, 1) as (node,):
         await node.member.settled()
-        assert node.bootstrap_state is BootstrapState.BLANK
+        assert node.member.bootstrap_state is BootstrapState.BLANK
         (alarm,) = node.alarms
         assert alarm.code == "data_elsewhere"
         assert f"{tmp_path}/1/data/n1 holds" in alarm.detail
         assert "the link or the mount" in alarm.hint
         with pytest.raises(InitializeError, match="holds data"):
-            await node.init(files.addresses)
+            await node.member.init(files.addresses)
     (tmp_path / "1" / "data").rename(tmp_path / "2" / "data-1")
     shutil.rmtree(tmp_path / "2" / "data")
     (tmp_path / "2" / "data-1").rename(tmp_path / "2" / "data")
@@ -128,7 +128,7 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
 
 async def test_init_makes_a_blank_node_lead_and_a_restart_finds_what_was_written(files, client):
     async with running(files, 1) as (node,):
-        assert node.bootstrap_state is BootstrapState.BLANK
+        assert node.member.bootstrap_state is BootstrapState.BLANK
         await lead(node, files)
         assert (await client.put("/v1/kv/color", content=b"blue")).status_code == 200
     async with running(files, 1) as (node,):
@@ -157,7 +157,7 @@ async def test_a_wiped_node_with_its_old_file_waits_mute_and_says_so(tmp_path):
                     await asyncio.sleep(0.01)
             assert [alarm.code for alarm in blank.alarms] == ["not_admitted"]
             assert [alarm.hint for alarm in blank.alarms] == [f"raftctl rejoin-node {node_id}"]
-            assert blank.bootstrap_state is BootstrapState.BLANK
+            assert blank.member.bootstrap_state is BootstrapState.BLANK
             assert blank.raft.metrics().term == 0
         (tmp_path / f"lost{node_id}").rename(tmp_path / f"unused{node_id}")
 
@@ -169,14 +169,14 @@ async def test_a_stopped_engine_can_be_wiped_and_comes_back_recovering(files):
         incarnation, store = node.incarnation, node.store
         await node.stop_raft()
         assert node.raft is None
-        assert node.last_metrics.state is ServerState.SHUTDOWN
-        retired = await node.wipe(barrier, "for a test")
+        assert node.member.last_metrics.state is ServerState.SHUTDOWN
+        retired = await node.member.wipe(barrier, "for a test")
         assert (files.directory(1) / retired / "log").is_dir()
-        assert (node.last_metrics.recovery.until, node.last_metrics.last_log) == (barrier, BEFORE_LOG)
+        assert (node.member.last_metrics.recovery.until, node.member.last_metrics.last_log) == (barrier, BEFORE_LOG)
         later = after(barrier)
-        assert await node.wipe(later, "again") == retired, "nothing came in between: it is the same wipe"
-        await node.wipe(barrier, "with the barrier of before")
-        assert node.last_metrics.recovery.until == later, "what it waits for, not what was asked for"
+        assert await node.member.wipe(later, "again") == retired, "nothing came in between: it is the same wipe"
+        await node.member.wipe(barrier, "with the barrier of before")
+        assert node.member.last_metrics.recovery.until == later, "what it waits for, not what was asked for"
         await node.start_raft()
         assert node.raft.metrics().recovery.until == later
         assert node.incarnation == incarnation
@@ -189,13 +189,13 @@ async def test_a_wipe_that_is_taken_back_leaves_what_was_written(files, client):
         await lead(node, files)
         await client.put("/v1/kv/color", content=b"blue")
         barrier = after((await node.raft.barrier()).log_id)
-        assert node.engine_starts == 2, "blank, then initialised"
+        assert node.member.engine_starts == 2, "blank, then initialised"
         await node.stop_raft()
-        retired = await node.wipe(barrier, "for a test")
-        await node.restore(retired)
+        retired = await node.member.wipe(barrier, "for a test")
+        await node.member.restore(retired)
         await node.start_raft()
         await node.raft.wait().state(ServerState.LEADER)
-        assert (node.engine_starts, node.raft.metrics().recovery) == (3, None)
+        assert (node.member.engine_starts, node.raft.metrics().recovery) == (3, None)
         assert (await client.get("/v1/kv/color")).content == b"blue"
 
 
@@ -228,7 +228,7 @@ async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(fil
     end = asyncio.ensure_future(node.run())
     status = (await client.get("/v1/status")).json()
     assert (status["state"], status["term"], status["fatal"]) == ("shutdown", vote.term, None)
-    await node.wipe(barrier, "its log is damaged")
+    await node.member.wipe(barrier, "its log is damaged")
     status = (await client.get("/v1/status")).json()
     assert status["recovering"]["until"]["index"] == barrier.index
     await node.start_raft()
@@ -263,7 +263,7 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, r
         with pytest.raises(DirectoryGoneError):
             await node.start_raft()
         with pytest.raises(DirectoryGoneError):
-            await node.wipe(LogId(Term(9), NodeId(1), LogIndex(9)), "nothing is there")
+            await node.member.wipe(LogId(Term(9), NodeId(1), LogIndex(9)), "nothing is there")
     shutil.rmtree(files.directory(1), ignore_errors=True)
     (tmp_path / "moved").rename(files.directory(1))
     async with running(files, 1) as (node,):
@@ -284,7 +284,7 @@ async def test_stopping_and_starting_twice_changes_nothing(files):
 async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(files, client, monkeypatch):
     monkeypatch.setattr("raft_engine.lifecycle.retries.PAUSE_MIN_S", 3600)
     async with running(files, 1) as (node,):
-        await node.init(files.addresses)
+        await node.member.init(files.addresses)
         engine = await node.raft.wait().state(ServerState.LEADER)
         assert engine.fatal is None
         raft = node.raft

@@ -77,7 +77,7 @@ async def test_a_node_returns_with_its_switches_when_its_disk_works_again(node, 
     with failing("pwrite", number):
         await fail_a_write(node)
         await until(lambda: "opening" in node.fatal)
-        assert [alarm.detail for alarm in node.last_metrics.alarms] == [node.fatal]
+        assert [alarm.detail for alarm in node.member.last_metrics.alarms] == [node.fatal]
     await until(lambda: node.raft and not node.raft.metrics().runtime_flags.enable_elect)
     assert node.fatal is None
 
@@ -95,7 +95,7 @@ async def test_an_operator_ends_the_retries(node, monkeypatch, action):
     monkeypatch.setattr(retries, "PAUSE_MIN_S", 3600)
     with failing("pwrite", errno.ENOSPC):
         await fail_a_write(node)
-    await (node.stop_raft() if action == "stop" else node.wipe(LogId(99, 1, 99), "its disk fails"))
+    await (node.stop_raft() if action == "stop" else node.member.wipe(LogId(99, 1, 99), "its disk fails"))
     await end_of_retries(node)
     assert node.raft is None
 
@@ -120,7 +120,7 @@ async def test_an_engine_that_starts_while_its_cluster_is_formed_gets_the_first_
 
     async def start_late(*arguments, **options):
         has_opened_log.set()
-        await until(lambda: node.bootstrap_state is BootstrapState.STARTED)
+        await until(lambda: node.member.bootstrap_state is BootstrapState.STARTED)
         await turns(10)
         return await start(*arguments, **options)
 
@@ -130,7 +130,7 @@ async def test_an_engine_that_starts_while_its_cluster_is_formed_gets_the_first_
         monkeypatch.setattr(Raft, "start", start_late)
         starting = asyncio.create_task(node.start_raft())
         await has_opened_log.wait()
-        await asyncio.gather(starting, node.init(files.addresses))
+        await asyncio.gather(starting, node.member.init(files.addresses))
         assert node.raft.voter_ids == [1]
 
 

@@ -52,7 +52,7 @@ async def test_a_cluster_begins_with_the_last_part(node, tmp_path):
 
     received = await node.take_backup(last)
     assert received == (len(data), node.cluster_id)
-    assert (node.bootstrap_state, node.incarnation) == (BootstrapState.STARTED, incarnation)
+    assert (node.member.bootstrap_state, node.incarnation) == (BootstrapState.STARTED, incarnation)
     await node.raft.wait(120).leader()
     assert node.store.get(b"key3") == expected_store().get(b"key3")
     assert (await node.raft.client_write(b"not a command")).log_id.index > 10**13
@@ -79,5 +79,5 @@ async def test_a_backup_that_cannot_be_used_leaves_the_node_empty(node, tmp_path
         await send(node, bytes(data))
     with pytest.raises(WouldLose):
         await send(node, write_backup(tmp_path / "c", state_machine="bank.Ledger").read_bytes())
-    assert (node.bootstrap_state, node.cluster_id) == (BootstrapState.BLANK, "")
+    assert (node.member.bootstrap_state, node.cluster_id) == (BootstrapState.BLANK, "")
     assert (await send(node, write_backup(tmp_path / "b").read_bytes())).cluster_id

@@ -41,7 +41,7 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: 
     """
     try:
         async with asyncio.timeout(MEMBER_ANSWERS_WITHIN_S):
-            status = await node.ask_status(node_id, address)
+            status = await node.member.ask_status(node_id, address)
         return msgspec.json.decode(status, type=dict[str, object])
     except TimeoutError:
         return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")

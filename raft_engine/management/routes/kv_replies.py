@@ -93,7 +93,7 @@ def check_has_data(node: NodeControl) -> None:
         raise unreadable(refusal)
     if metrics.out_of_service:
         raise unreadable(Refusal(RefusalCode.RECOVERING, metrics.out_of_service, hint="ask another node"))
-    if node.bootstrap_state is not BootstrapState.STARTED:
+    if node.member.bootstrap_state is not BootstrapState.STARTED:
         raise unreadable(Refusal(RefusalCode.BLANK, "the node belongs to no cluster yet"))
 
 

@@ -73,7 +73,7 @@ async def wipe(call: Call) -> Reply:
             raise malformed("recover_until.index is 0", "give the log id that POST /v1/barrier returned")
         for expected in (body.expect_engine_run, body.expect_life):
             _check_run(context, expected)
-        return json_reply(schema.WipeReply(await node.wipe(log_id_of(body.recover_until), body.reason)))
+        return json_reply(schema.WipeReply(await node.member.wipe(log_id_of(body.recover_until), body.reason)))
 
 
 @routes.add(
@@ -92,7 +92,7 @@ async def restore(call: Call) -> Reply:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         _check_stopped(context, "restored")
         context.check_expectation(body.expect)
-        return json_reply(schema.RestoreReply(await context.node.restore(body.retired)))
+        return json_reply(schema.RestoreReply(await context.node.member.restore(body.retired)))
 
 
 @routes.add(
@@ -115,7 +115,7 @@ async def retire(call: Call) -> Reply:
         if node.incarnation == body.incarnation:
             if node.raft is not None and metrics_of(node).leader == node.node_id:
                 raise ProblemError("is_leader", f"node {node.node_id} is the leader, so its data is in use")
-            retired = await node.retire()
+            retired = await node.member.retire()
     detail = f"the old data is kept in {retired}" if retired else "the node already has a different incarnation"
     return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
 
@@ -197,7 +197,7 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
     acknowledged later entries.
     """
     node = context.node
-    present = schema.EngineRunBody(node.incarnation, node.boot_count, node.engine_starts)
+    present = schema.EngineRunBody(node.incarnation, node.boot_count, node.member.engine_starts)
     if expected is not None and expected != present:
         detail = (
             f"expected boot {expected.boot_count}, engine start {expected.engine_starts} of incarnation "

@@ -139,9 +139,9 @@ async def init(call: Call) -> Reply:
     async with context.lifecycle_lock:
         context.check_expectation(body.expect)
         if body.abort:
-            await context.node.abort_init()
+            await context.node.member.abort_init()
             return acted(call, "init", {"abort": True}, TriggerOutcome(True, True, "the preparation was discarded"))
-        await context.node.init(members)
+        await context.node.member.init(members)
     led = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
     detail = "the cluster has a leader" if led else "the cluster is initialised; no leader is known yet"
     requested: dict[str, object] = {"members": sorted(members)}

@@ -66,9 +66,6 @@ class Confirming:
         self.needs_a_person = False
         self._node = node
         self._data_dir = data_dir
-        self._boots = boots
-        boots.is_muted = lambda: self.is_excluded
-        boots.is_unconfirmed = lambda: self.directory.is_unconfirmed
         boots.on_refused = lambda _peer, why: node.later(0.0, lambda: self._fence(why))
 
     @property
