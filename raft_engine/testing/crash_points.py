@@ -42,6 +42,7 @@ import errno
 import random
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -400,20 +401,15 @@ class _Exploration(Generic[S, V]):
 
     def _judge_altered(self, state: SimDisk, expected: V, where: str) -> None:
         self._count("file altered")
-        try:
-            store = self._subject.open(SimFiles(state, dice=_dice("again")))
-        except StorageError:
-            return
-        except Exception as error:
-            raise self._failure(where, None, error) from error
-        try:
-            found = self._subject.look(store)
-        except StorageError:
-            return
-        except Exception as error:
-            raise self._failure(where, None, error) from error
-        finally:
-            self._subject.close(store)
+        with ExitStack() as cleanup:
+            try:
+                store = self._subject.open(SimFiles(state, dice=_dice("again")))
+                cleanup.callback(self._subject.close, store)
+                found = self._subject.look(store)
+            except StorageError:
+                return
+            except Exception as error:
+                raise self._failure(where, None, error) from error
         if not self._subject.agrees(found, self._subject.after_start(expected)):
             raise self._failure(where, [expected], found)
 

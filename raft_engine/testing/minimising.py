@@ -16,6 +16,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -93,30 +94,26 @@ def minimise(
     began = clock()
     search = _Search(run, schedule, failure, began + budget_s, clock)
     is_minimal = False
-    try:
+    with suppress(TimeoutError):
         before = None
         while search.best != before:
             before = search.best
             search.shorten()
             search.leave_out()
         is_minimal = True
-    except TimeoutError:
-        pass
     return Minimised(search.best, search.failure, search.trials, is_minimal, clock() - began)
 
 
+@dataclass(eq=False, repr=False)
 class _Search:
     """Keeps the best schedule so far."""
 
-    def __init__(
-        self, run: Runner, schedule: Schedule, failure: SimulationFailed, deadline: float, clock: Callable[[], float]
-    ) -> None:
-        self.best = schedule
-        self.failure = failure
-        self.trials = 0
-        self._run = run
-        self._deadline = deadline
-        self._clock = clock
+    run: Runner
+    best: Schedule
+    failure: SimulationFailed
+    deadline: float
+    clock: Callable[[], float]
+    trials: int = 0
 
     def shorten(self) -> None:
         """Shorten the run to the moment of its failure. If only the end of the run shows the
@@ -162,10 +159,10 @@ class _Search:
         Raises:
             TimeoutError: Time is up.
         """
-        if self._clock() >= self._deadline:
+        if self.clock() >= self.deadline:
             raise TimeoutError
         self.trials += 1
-        failure = failure_of(self._run, schedule)
+        failure = failure_of(self.run, schedule)
         if failure is None or failure.promise != self.failure.promise:
             return False
         self.best, self.failure = schedule, failure

@@ -132,10 +132,7 @@ class Simulation(SimCluster):
             phase = ANSWERS
             self.clients.check()
         except Exception as error:
-            chaos, tail = self.chaos, list(self.trace)[-60:]
-            raise SimulationFailed(
-                self.seed, error, self.now, phase, chaos.happened, chaos.serials, chaos.left_out, tail
-            ) from error
+            raise SimulationFailed(error, self.now, phase, self.chaos, list(self.trace)[-60:]) from error
 
     def _heal(self) -> None:
         """Stop all faults. Writes must succeed, every node must return, and all nodes must
@@ -172,17 +169,16 @@ class Simulation(SimCluster):
     def _members(self) -> list[SimNode]:
         """Return the nodes in the leader's configuration."""
         leader = self.leader()
-        known = leader.engine.state.membership.members() if leader is not None and leader.engine is not None else set()
+        known = leader.state.membership.members() if leader is not None else set()
         return [node for node in self.nodes.values() if node.me in known]
 
     def _check_healed(self) -> None:
         leader = self.leader()
         assert leader is not None, "progress: no leader after all faults were healed"
-        assert leader.engine is not None
-        membership = leader.engine.state.membership
+        membership = leader.state.membership
         assert not membership.is_joint, "progress: a joint configuration was never completed"
         members = self._members()
-        states = {node.me.node_id: node.engine.state.server_state() if node.engine else node.broken for node in members}
+        states = {node.me.node_id: node.state.server_state() if node.engine else node.broken for node in members}
         applied = {node.machine.last_applied.index for node in members}
         assert len(applied) == 1, f"progress: nodes did not converge: {applied}, {states}"
         assert len({node.machine.content() for node in members}) == 1, "state machine safety: members hold different states"

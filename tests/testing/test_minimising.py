@@ -8,7 +8,7 @@ import pytest
 
 from raft_engine.testing.minimising import Schedule, minimise
 from raft_engine.testing.sim.failure import ANSWERS, FAULTS, HEALING, SimulationFailed
-from raft_engine.testing.sim.faults import Happened
+from raft_engine.testing.sim.faults import Chaos, Happened
 
 CRASHES = [4_000_000 + number for number in range(40)]
 DROPS = [1_066_000_000 + number for number in range(200)]
@@ -38,8 +38,9 @@ class Runs:
 
 
 def failure(promise, at_ms, phase, serials):
-    happened = [Happened(serial, "crash", 0.0, "") for serial in serials]
-    return SimulationFailed(1, AssertionError(f"{promise}: so it is"), at_ms, phase, happened, serials, [], [])
+    chaos = Chaos(1, (), lambda: 0.0)
+    chaos.serials, chaos.happened = serials, [Happened(serial, "crash", 0.0, "") for serial in serials]
+    return SimulationFailed(AssertionError(f"{promise}: so it is"), at_ms, phase, chaos, [])
 
 
 def minimised(run, budget_s=1e9, clock=lambda: 0.0):

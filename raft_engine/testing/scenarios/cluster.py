@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, field
+from functools import partial
 
 from raft_engine.config import Config
 from raft_engine.core.commands import (
@@ -21,7 +23,6 @@ from raft_engine.core.commands import (
     PurgeLog,
     ReplicateEntries,
     Report,
-    ResetLog,
     Respond,
     RespondReads,
     RespondWrites,
@@ -45,7 +46,8 @@ from raft_engine.core.events import (
     SnapshotChunkStored,
     SnapshotInstalled,
 )
-from raft_engine.testing.scenarios.disk import DiskImage, LogCommand, Machine, restored_from
+from raft_engine.runtime.log_worker import LogCommand
+from raft_engine.testing.scenarios.disk import DiskImage, Machine, restored_from
 from raft_engine.testing.scenarios.safety import Safety
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
@@ -160,7 +162,7 @@ class Cluster:
         nodes from 4 on have the longest.
         """
         actor.view = actor.durable.copy()
-        actor.machine = actor.snapshot[1].copy() if actor.snapshot is not None else Machine()
+        actor.machine = copy(actor.snapshot[1]) if actor.snapshot is not None else Machine()
         restored = restored_from(actor.durable, actor.machine, actor.snapshot[0] if actor.snapshot else None)
         share = min(actor.number - 1, 3) / 3.01
         actor.engine = Engine(self.config, actor.me, restored, lambda: share, self.time(actor))
@@ -237,12 +239,10 @@ class Cluster:
             self.feed(actor, LogIoFlushed(writes[-1].io_id))
         return bool(writes)
 
-    def work(self, actor: Actor) -> bool:
-        """Let the state machine do its pending work. Return whether there was any."""
-        did = bool(actor.work)
+    def work(self, actor: Actor) -> None:
+        """Let the state machine do its pending work."""
         while actor.work:
             actor.work.popleft()()
-        return did
 
     def deliver(self, flight: Flight) -> None:
         """Deliver a message, or lose it."""
@@ -274,7 +274,7 @@ class Cluster:
     def _carry_out(self, actor: Actor, commands: list[Command]) -> None:
         number = actor.number
         for command in commands:
-            if isinstance(command, SaveHardState | AppendEntries | TruncateLog | PurgeLog | ResetLog):
+            if isinstance(command, LogCommand):
                 self.say(f"  {number} {_writes(command)}" + (" (not durable yet)" if actor.slow_disk else ""))
                 actor.view.do(command)
                 actor.writing.append(command)
@@ -295,7 +295,7 @@ class Cluster:
             elif isinstance(command, SetPeers):
                 self._dial = True
             else:
-                self._ask_machine(actor, command)
+                actor.work.append(partial(self._work_on, actor, command))
         if actor.engine is not None and actor.engine.state.committed > actor.committed:
             actor.committed = actor.engine.state.committed
             self.say(f"  {number} commits {actor.committed}")
@@ -308,15 +308,15 @@ class Cluster:
         request = AppendRequest(vote, session, check, command.round, command.prev, command.committed, entries)
         self.flights.append(Flight(actor.me, command.target, request))
 
-    def _ask_machine(self, actor: Actor, command: Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot) -> None:
+    def _work_on(self, actor: Actor, command: Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot) -> None:
         if isinstance(command, Apply):
-            actor.work.append(lambda: self._apply(actor, command))
+            self._apply(actor, command)
         elif isinstance(command, BuildSnapshot):
-            actor.work.append(lambda: self._build(actor))
+            self._build(actor)
         elif isinstance(command, InstallSnapshot):
-            actor.work.append(lambda: self._install(actor, command.meta))
+            self._install(actor, command.meta)
         else:
-            actor.work.append(lambda: self._store(actor, command))
+            self._store(actor, command)
 
     def _chunk(self, command: SendSnapshotChunk) -> SnapshotChunk:
         meta, offset = command.meta, command.offset
@@ -349,14 +349,14 @@ class Cluster:
         if actor.defers_snapshots:
             self.feed(actor, SnapshotBuilt(None))
             return
-        machine = actor.machine.copy()
+        machine = copy(actor.machine)
         meta = SnapshotMeta(machine.last, machine.membership, f"{short(machine.last)} of {actor.number}", SNAPSHOT_BYTES)
         actor.snapshot = self._snapshots[meta.snapshot_id] = (meta, machine)
         self.feed(actor, SnapshotBuilt(meta))
 
     def _install(self, actor: Actor, meta: SnapshotMeta) -> None:
         actor.snapshot = self._snapshots[meta.snapshot_id]
-        actor.machine = actor.snapshot[1].copy()
+        actor.machine = copy(actor.snapshot[1])
         actor.received = ("", 0)
         self.feed(actor, SnapshotInstalled(meta))
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass, field
 
-from raft_engine.core.commands import AppendEntries, PurgeLog, ResetLog, SaveHardState, TruncateLog
+from raft_engine.core.commands import AppendEntries, PurgeLog, SaveHardState, TruncateLog
 from raft_engine.core.state import Restored
+from raft_engine.runtime.log_worker import LogCommand
 from raft_engine.storage.log.outline import memberships_in
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.hard_state import HardState
@@ -16,8 +17,6 @@ from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
 from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
-
-LogCommand = SaveHardState | AppendEntries | TruncateLog | PurgeLog | ResetLog
 
 
 @dataclass
@@ -75,9 +74,6 @@ class Machine:
         if entry.kind == EntryKind.MEMBERSHIP:
             self.membership = StoredMembership(entry.log_id, decode_membership(entry.data))
         return self.digest
-
-    def copy(self) -> Machine:
-        return Machine(self.last, self.digest, self.membership)
 
 
 def restored_from(disk: DiskImage, machine: Machine, snapshot: SnapshotMeta | None) -> Restored:

@@ -166,14 +166,10 @@ class Clients:
             # The cas failed at its first position in the log, and the answer does not name that
             # position.
             operation.index = 0
-        if operation.kind == "cas":
-            operation.result = isinstance(result, Applied)
-            if not isinstance(result, Applied | ConditionFailed):
-                self._simulation.violated(f"client history: a cas was answered with {result}")
-        else:
-            operation.result = True
-            if not isinstance(result, Applied):
-                self._simulation.violated(f"client history: a {operation.kind} was answered with {result}")
+        is_cas = operation.kind == "cas"
+        operation.result = isinstance(result, Applied) or not is_cas
+        if not (isinstance(result, Applied) or (is_cas and isinstance(result, ConditionFailed))):
+            self._simulation.violated(f"client history: a {operation.kind} was answered with {result}")
 
     # -- reading -----------------------------------------------------------------------------------
 

@@ -121,7 +121,7 @@ class SimCluster(ABC):
     def leader(self) -> SimNode | None:
         """Return the leader of the highest term."""
         leading = [node for node in self.nodes.values() if node.engine is not None and node.engine.is_leader]
-        return max(leading, key=lambda node: node.engine.term if node.engine else 0) if leading else None
+        return max(leading, key=lambda node: node.state.term, default=None)
 
     def any_node(self, dice: random.Random) -> SimNode:
         return self.nodes[NodeId(dice.randint(1, len(self.nodes)))]
@@ -157,6 +157,11 @@ class SimCluster(ABC):
         self._end(node, how or ("power" if power else "killed"))
         if how == "crash_at_disk_call" and not node.under_repair:
             self.at(node.dice.random() * 1000, lambda: self.restart(node))
+
+    def crash_for(self, node: SimNode, down_ms: float, *, power: bool) -> None:
+        """Crash the node, and start it again after `down_ms`."""
+        self.crash(node, power=power)
+        self.at(down_ms, lambda: self.restart(node))
 
     def stop(self, node: SimNode) -> None:
         """End a process as an operator does."""

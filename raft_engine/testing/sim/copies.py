@@ -146,8 +146,7 @@ class Copies:
         leader = self._simulation.leader()
         if leader is None or not self._operators.all_healthy(leader) or node.handshakes is None:
             return False
-        assert leader.engine is not None
-        members = leader.engine.state.membership.members() - {node.me}
+        members = leader.state.membership.members() - {node.me}
         stored = [self._simulation.nodes[peer.node_id].data_dir for peer in sorted(members)]
         start = (node.me, node.handshakes.boots.mine[0])
         return all(
@@ -346,28 +345,24 @@ class Copies:
 
     def _begin_anew(self, node: SimNode) -> None:
         leader = self._simulation.leader()
-        if (
-            leader is not None
-            and leader is not node
-            and not any(other.under_repair for other in self._simulation.nodes.values())
-        ):
+        if leader not in {None, node} and not any(other.under_repair for other in self._simulation.nodes.values()):
             self._operators.lose(node, self._chance)
 
     def _is_alone(self, node: SimNode) -> bool:
-        return node.engine is None or not node.engine.state.membership.voters() - {node.me}
+        return node.engine is None or not node.state.membership.voters() - {node.me}
 
     def _knows_no_member(self, node: SimNode) -> bool:
         """Return whether the leader excludes a node that cannot learn of its exclusion, because its
         copy predates the node's first entry.
         """
         leader = self._simulation.leader()
-        leading = leader.engine.state.leader if leader is not None and leader.engine is not None else None
+        leading = leader.leading if leader is not None else None
         progress = leading.progress.get(node.me) if leading is not None else None
-        is_empty = node.engine is not None and node.engine.state.membership.is_empty
+        is_empty = node.engine is not None and node.state.membership.is_empty
         return is_empty and progress is not None and bool(progress.rolled_back)
 
     def _has_no_vote(self, node: SimNode) -> bool:
-        return node.engine is not None and not node.engine.state.is_voter
+        return node.engine is not None and not node.state.is_voter
 
     def _waits_long(self, node: SimNode) -> bool:
         return node.confirming is not None and self._simulation.now > node.confirming.since + PATIENCE_MS
@@ -380,7 +375,7 @@ class Copies:
     def _may_forget(self, node: SimNode, *, alone: bool) -> bool:
         """Return whether the limits allow one more copy. With `alone`, there must be no other copy."""
         nodes = self._simulation.nodes
-        states = [other.engine.state for other in nodes.values() if other.engine is not None]
+        states = [other.state for other in nodes.values() if other.engine is not None]
         memberships = [stored.membership for state in states for stored in state.memberships]
         configs = [config for membership in memberships for config in membership.configs]
         away = sum(
@@ -443,7 +438,6 @@ class WorstMoment:
 
     def _crash(self) -> None:
         leader = self._leader
-        if leader.engine is not None and not leader.under_repair and not self._simulation.chaos.is_over:
-            self._simulation.crash(leader, power=False)
-            self._simulation.at(1500.0, lambda: self._simulation.restart(leader))
+        if leader.may_crash and not self._simulation.chaos.is_over:
+            self._simulation.crash_for(leader, 1500.0, power=False)
         self.end()

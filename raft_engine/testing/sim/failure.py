@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Sequence
 from typing import Final
 
-from raft_engine.testing.sim.faults import Happened
+from raft_engine.testing.sim.faults import Chaos
 
 PROMISES: Final = {
     "election safety": "a term has one leader, in one run of its process",
@@ -53,29 +53,19 @@ class SimulationFailed(AssertionError):
         left_out: The serials of the faults that were left out.
     """
 
-    def __init__(
-        self,
-        seed: int,
-        error: Exception,
-        at_ms: float,
-        phase: str,
-        happened: Sequence[Happened],
-        serials: Sequence[int],
-        left_out: Sequence[int],
-        tail: Sequence[str],
-    ) -> None:
+    def __init__(self, error: Exception, at_ms: float, phase: str, chaos: Chaos, tail: Sequence[str]) -> None:
         """Wrap `error`. `tail` is the last lines of the run's trace."""
-        self.seed = seed
+        self.seed = chaos.seed
         self.promise = promise_of(error)
         self.meaning = meaning_of(error)
         self.what = str(error) or self.promise
         self.seen = _plain(self.what.removeprefix(f"{self.promise}: "))
         self.at_ms = at_ms
         self.phase = phase
-        self.happened = tuple(happened)
-        self.serials = tuple(serials)
-        self.left_out = tuple(left_out)
-        super().__init__("\n".join([f"seed {seed}: {self.what}", *tail]))
+        self.happened = tuple(chaos.happened)
+        self.serials = tuple(chaos.serials)
+        self.left_out = tuple(chaos.left_out)
+        super().__init__("\n".join([f"seed {self.seed}: {self.what}", *tail]))
 
 
 def promise_of(error: Exception) -> str:

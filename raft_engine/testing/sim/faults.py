@@ -10,6 +10,7 @@ is why serials are stable.
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from itertools import combinations
@@ -240,7 +241,7 @@ class Chaos:
         self.counts: dict[str, int] = dict.fromkeys((*KINDS, *COUNTED_ALONE), 0)
         self.pairs: dict[tuple[str, str], int] = dict.fromkeys(PAIRS, 0)
         self._clock = clock
-        self._numbers: dict[int, int] = {}
+        self._numbers: Counter[int] = Counter()
         self._active: dict[str, float] = {}
         self._counted: dict[str, float] = {}
 
@@ -248,14 +249,10 @@ class Chaos:
         """Return a new source of random numbers that only `name` uses."""
         return random.Random(f"{self.seed} {name}")  # noqa: S311 (a simulation must be repeatable)
 
-    def next_serial(self, slot: int) -> int:
-        number = self._numbers.get(slot, 0)
-        self._numbers[slot] = number + 1
-        return slot * SERIALS_EACH + number
-
     def due(self, slot: int) -> int | None:
         """Return the serial of a fault that is due now. Return None if this fault is left out."""
-        serial = self.next_serial(slot)
+        serial = slot * SERIALS_EACH + self._numbers[slot]
+        self._numbers[slot] += 1
         if serial in self.without:
             self.left_out.append(serial)
             return None

@@ -15,7 +15,7 @@ from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Result
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
-from raft_engine.storage.files import Files, open_file, storage_failed
+from raft_engine.storage.files import Files, disk_errors, open_file
 from raft_engine.storage.interface import SendsFile
 from raft_engine.storage.memory import HeldBytes
 from raft_engine.storage.snapshot_format import encode_snapshot, read_chunks, read_meta
@@ -41,15 +41,13 @@ class FileStore(MemoryStore, SendsFile):
         super().__init__()
         self._files = files
         self._path = data / STATE_MACHINE_DIRECTORY / "state"
-        try:
+        with disk_errors("opening the state machine", self._path):
             if not files.exists(self._path.parent):
                 files.mkdir(self._path.parent)
             files.fsync_dir(data)
             files.fsync_dir(self._path.parent)
             if files.exists(self._path):
                 self._load()
-        except OSError as error:
-            raise storage_failed(error, "opening the state machine", self._path) from error
         self._written = self.last_applied
 
     def applied(self) -> LogId:
@@ -66,11 +64,9 @@ class FileStore(MemoryStore, SendsFile):
         self.make_durable()
 
     def make_durable(self) -> int:
-        try:
+        with disk_errors("syncing the state machine", self._path):
             size = self._commit()
             self._files.fsync_dir(self._path.parent)
-        except OSError as error:
-            raise storage_failed(error, "syncing the state machine", self._path) from error
         return size
 
     def hold_file(self) -> _HeldState:
@@ -82,12 +78,10 @@ class FileStore(MemoryStore, SendsFile):
         progress(1.0)
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
-        try:
+        with disk_errors("restoring the state machine", self._path):
             self._files.rename(path, self._path)
             self._files.fsync_dir(self._path.parent)
             self._load()
-        except OSError as error:
-            raise storage_failed(error, "restoring the state machine", self._path) from error
         self._written = last_log_id
 
     def _load(self) -> None:
@@ -119,7 +113,5 @@ def decode_file(data: bytes, path: Path) -> tuple[list[bytes], LogId]:
         Damaged: The file is corrupt.
     """
 
-    def read_at(offset: int, count: int) -> bytes:
-        return data[offset : offset + count]
-
+    read_at = HeldBytes(data).read
     return list(read_chunks(read_at, len(data), str(path))), read_meta(read_at, len(data), str(path)).last_log_id

@@ -269,11 +269,8 @@ class _Search:
         )
 
 
-class _Impossible:
-    """Marks an answer that is impossible in a state."""
-
-
-_IMPOSSIBLE: Final = _Impossible()
+_IMPOSSIBLE: Final = object()
+"""The state after an operation that cannot take effect."""
 
 
 def _end(operation: Operation) -> float:

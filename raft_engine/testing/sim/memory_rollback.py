@@ -40,30 +40,24 @@ def put_leader_back(
 ) -> None:
     """Save the leader's memory and disk. Restore both later if it still leads."""
     node = simulation.leader()
-    if node is None or node.engine is None or node.engine.state.leader is None:
+    if node is None or node.leading is None:
         return
-    if not _is_quiet(node):
+    if not _is_quiet(node, node.leading):
         if tries:
             simulation.at(TRY_AGAIN_MS, lambda: put_leader_back(simulation, may_be_put_back, serial, dice, tries - 1))
         return
-    state = node.engine.state
     disk = node.disk.copy()
     disk.settle()
     image = SavedDisk(disk, node.durable.copy(), (), node.me)
-    leading, start_number, membership = copy.deepcopy(node.engine.state.leader), node.start_number, state.effective.log_id
+    leading, start_number, membership = copy.deepcopy(node.leading), node.start_number, node.state.effective.log_id
     clock = node.clock()
     lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
     def put_back(tries: int) -> None:
-        if (
-            node.start_number != start_number
-            or node.engine is None
-            or node.engine.state.leader is None
-            or simulation.chaos.is_over
-        ):
+        if node.start_number != start_number or node.leading is None or simulation.chaos.is_over:
             return
         lost = node.durable.last.index - image.durable.last.index
-        is_same = node.engine.state.effective.log_id == membership and node.engine.state.vote == leading.vote
+        is_same = node.state.effective.log_id == membership and node.state.vote == leading.vote
         if lost <= 0 or not is_same or not may_be_put_back(node):
             if tries:
                 simulation.at(TRY_AGAIN_MS, lambda: put_back(tries - 1))
@@ -85,13 +79,10 @@ def put_leader_back(
     simulation.at(300 + dice.random() * 1500, lambda: put_back(TRIES_MAX))
 
 
-def _is_quiet(node: SimNode) -> bool:
+def _is_quiet(node: SimNode, leading: LeaderState) -> bool:
     """Return whether the memory contains no waiting request and no write is pending. The callers of
     such requests would not exist after the restore.
     """
-    assert node.engine is not None
-    leading = node.engine.state.leader
-    assert leading is not None
     waiting = (
         leading.reads,
         leading.waiting_reads,
@@ -105,8 +96,7 @@ def _is_quiet(node: SimNode) -> bool:
 
 def _lead_on(node: SimNode, leading: LeaderState) -> None:
     """Let the started process lead with the restored state. Its connections are gone."""
-    assert node.engine is not None
-    state = node.engine.state
+    state = node.state
     state.leader, state.known_leader = leading, node.node_id
     state.vote = state.flushed_vote = leading.vote
     for progress in leading.progress.values():

@@ -115,10 +115,9 @@ class Nemesis:
 
     def _crash(self, serial: int, dice: random.Random) -> None:
         node = self._some_or_leader(dice, 0.4)
-        if node.engine is not None and not node.under_repair:
+        if node.may_crash:
             self._simulation.note_fault(serial, "crash", node.me)
-            self._simulation.crash(node, power=False)
-            self._simulation.at(dice.random() ** 2 * 1500, lambda: self._simulation.restart(node))
+            self._simulation.crash_for(node, dice.random() ** 2 * 1500, power=False)
 
     def _power_loss(self, serial: int, dice: random.Random) -> None:
         """The power of one machine fails, or of all machines."""
@@ -126,15 +125,14 @@ class Nemesis:
         if dice.random() < 0.2:
             struck = list(self._simulation.nodes.values())
         for node in struck:
-            if node.engine is not None and not node.under_repair:
+            if node.may_crash:
                 self._simulation.note_fault(serial, "power_loss", node.me)
-                self._simulation.crash(node, power=True)
-                self._simulation.at(dice.random() ** 2 * 1500, lambda node=node: self._simulation.restart(node))  # type: ignore[misc]
+                self._simulation.crash_for(node, dice.random() ** 2 * 1500, power=True)
 
     def _crash_at_disk_call(self, serial: int, dice: random.Random) -> None:
         node = self._some_or_leader(dice, 0.3)
         calls, power = dice.randint(1, 25), dice.random() < 0.6
-        if node.engine is None or node.under_repair:
+        if not node.may_crash:
             # The node is down, so it dies during its next start.
             calls = dice.randint(1, 60)
         self._simulation.note_fault(serial, "crash_at_disk_call", node.me, f" in {calls} calls, power: {power}")
@@ -154,10 +152,9 @@ class Nemesis:
             return
 
         def strike() -> None:
-            if node.start_number == start_number and node.engine is not None and not node.under_repair:
+            if node.start_number == start_number and node.may_crash:
                 simulation.chaos.note(serial, "vote_ambush", node.me, f", power lost: {power < 0.7}")
-                simulation.crash(node, power=power < 0.7)
-                simulation.at(back, lambda: simulation.restart(node))
+                simulation.crash_for(node, back, power=power < 0.7)
 
         simulation.at(delay, strike)
 
@@ -209,7 +206,7 @@ class Nemesis:
 
     def _break(self, serial: int, dice: random.Random, kind: str, number: int) -> None:
         node = self._some(dice)
-        if node.engine is not None and not node.under_repair:
+        if node.may_crash:
             self._simulation.note_fault(serial, kind, node.me)
             node.break_disk(number)
 
@@ -233,20 +230,18 @@ class Nemesis:
         """Restart a damaged node that has not read the damaged data yet, so that the start finds
         the damage.
         """
-        if node.engine is not None and node.is_rotten and not node.under_repair:
-            self._simulation.crash(node, power=False)
-            self._simulation.at(100.0, lambda: self._simulation.restart(node))
+        if node.is_rotten and node.may_crash:
+            self._simulation.crash_for(node, 100.0, power=False)
 
     def _may_damage(self, node: SimNode) -> bool:
         """Return whether the limits allow one more damaged disk; see the module's docstring."""
         leader = self._simulation.leader()
         return (
             leader is not None
-            and leader.engine is not None
             and not node.under_repair
             and not node.broken
-            and len(leader.engine.state.membership.voters()) >= 3
-            and leader.engine.state.membership.is_voter(node.me)
+            and len(leader.state.membership.voters()) >= 3
+            and leader.state.membership.is_voter(node.me)
             and self._operators.all_healthy(leader)
         )
 
@@ -256,7 +251,7 @@ class Nemesis:
         if node.under_repair or node.broken or node.engine is None:
             return
         image, promised, me = node.disk.durable.copy(), node.durable.copy(), node.me
-        known = node.engine.state.effective.log_id
+        known = node.state.effective.log_id
         # An image holds more than was reported if a sync was in progress, and less if a truncation
         # was in progress.
         unreported = tuple(node.unreported)
@@ -264,7 +259,7 @@ class Nemesis:
         def put_back() -> None:
             lost = node.durable.last.index - promised.last.index
             is_same = node.me == me and node.durable.hard_state == promised.hard_state == node.view.hard_state
-            is_same = is_same and node.engine is not None and node.engine.state.effective.log_id == known
+            is_same = is_same and node.engine is not None and node.state.effective.log_id == known
             if not is_same or lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
                 return
             self._simulation.crash(node, power=True, how="stopped")
@@ -284,8 +279,7 @@ class Nemesis:
             return False
         leader = self._simulation.leader()
         assert leader is not None
-        assert leader.engine is not None
-        voters = leader.engine.state.membership.voters()
+        voters = leader.state.membership.voters()
         others = [other for other in self._simulation.nodes.values() if other.me in voters and other is not node]
         return len(others) + 1 == len(voters) and all(other.durable.holds(node.view.last) for other in others)
 
@@ -413,7 +407,7 @@ class Nemesis:
         repair = partial(self._repair_links, repairs)
 
         def wiped() -> None:
-            if leader.engine is not None and not leader.under_repair:
+            if leader.may_crash:
                 simulation.crash(leader, power=dice.random() < 0.5)
                 simulation.at(dice.random() * 100, repair)
                 simulation.at(1500.0, lambda: simulation.restart(leader))
@@ -453,8 +447,7 @@ class Nemesis:
 
         def strike() -> None:
             if handed_over:
-                wanted = rival.me.node_id
-                self._operators.ask(leader, lambda ticket: TransferLeaderRequested(ticket, wanted, 500.0))
+                self._operators.ask(leader, lambda ticket: TransferLeaderRequested(ticket, rival.node_id, 500.0))
                 simulation.at(dice.random() * 15, cut_off)
             else:
                 cut_off()
@@ -463,10 +456,8 @@ class Nemesis:
                 simulation.at(step * 10.0, lambda: self._clients.write(rival))
                 simulation.at(step * 10.0 + 5.0, lambda: self._clients.read(leader))
 
-        repair = partial(self._repair_links, repairs)
-
         simulation.at(dice.random() * 250, strike)
-        simulation.at(900.0, repair)
+        simulation.at(900.0, partial(self._repair_links, repairs))
 
     def _contest(self, serial: int, dice: random.Random) -> None:
         """Test votes: two candidates that cannot reach each other, and a crash between their
@@ -490,7 +481,7 @@ class Nemesis:
             elect(one)
 
         def strike() -> None:
-            if struck.engine is not None and not struck.under_repair:
+            if struck.may_crash:
                 simulation.crash(struck, power=dice.random() < 0.5)
                 simulation.at(dice.random() * 20, back)
 

@@ -6,7 +6,9 @@ a link changes nothing on other links.
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 from raft_engine.testing.sim.faults import Chaos, Direction, Faults, link_slot
 from raft_engine.types.ids import NodeId
@@ -14,22 +16,20 @@ from raft_engine.types.ids import NodeId
 LATE_MS_MAX = 2000.0
 
 
+@dataclass(slots=True)
 class _Link:
     """One direction between two nodes."""
 
-    __slots__ = ("chance", "slot", "slow_until")
-
-    def __init__(self, chance: random.Random, slot: int) -> None:
-        self.chance = chance
-        self.slot = slot
-        self.slow_until = 0.0
+    chance: random.Random
+    slot: int
+    slow_until: float = 0.0
 
 
 class SimNetwork:
     """Decides whether, when and how often a message arrives."""
 
     def __init__(self, chaos: Chaos, clock: Callable[[], float], at: Callable[[float, Callable[[], None]], None]) -> None:
-        self.cut: dict[tuple[NodeId, NodeId], int] = {}
+        self.cut: Counter[tuple[NodeId, NodeId]] = Counter()
         """Directions in which no message passes, with the number of faults that block them."""
         self._chaos = chaos
         self._clock = clock
@@ -61,22 +61,12 @@ class SimNetwork:
 
     def close(self, pairs: Iterable[tuple[NodeId, NodeId]]) -> Callable[[], None]:
         """Block these directions. Return a function that opens them again."""
-        closed = sorted(set(pairs))
-        is_repaired = False
-        for pair in closed:
-            self.cut[pair] = self.cut.get(pair, 0) + 1
+        closed = Counter(sorted(set(pairs)))
+        self.cut += closed
 
         def repair() -> None:
-            nonlocal is_repaired
-            if is_repaired:
-                return
-            is_repaired = True
-            for pair in closed:
-                left = self.cut.get(pair, 0) - 1
-                if left > 0:
-                    self.cut[pair] = left
-                else:
-                    self.cut.pop(pair, None)
+            self.cut -= closed
+            closed.clear()  # a second call changes nothing
 
         return repair
 

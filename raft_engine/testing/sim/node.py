@@ -27,7 +27,8 @@ from raft_engine.core import invariants
 from raft_engine.core.commands import Command
 from raft_engine.core.engine import Engine
 from raft_engine.core.events import Event, LogIoFlushed, SnapshotBuilt, SnapshotInstalled, Ticked
-from raft_engine.core.state import Restored
+from raft_engine.core.leader import LeaderState
+from raft_engine.core.state import RaftState, Restored
 from raft_engine.errors import Panicked, RaftError, RolledBack
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.apply_worker import ApplyWorker
@@ -221,14 +222,28 @@ class SimNode:
         never does.
         """
         self.tickets = Tickets()
-        self.transport = _Transport(self)
-        self.threads = _Threads(self)
         self._hands: Dispatcher | None = None
         self._last_post = 0.0
         self._die_at_call: int | None = None
         self._die_of_power = False
         self._disk_error: tuple[int, str] | None = None
         self.open_process()
+
+    @property
+    def state(self) -> RaftState:
+        """The state of the core. The node must be running."""
+        assert self.engine is not None
+        return self.engine.state
+
+    @property
+    def leading(self) -> LeaderState | None:
+        """The state of the node's leadership, or None if the node is down or does not lead."""
+        return None if self.engine is None else self.engine.state.leader
+
+    @property
+    def may_crash(self) -> bool:
+        """Whether the node runs, and no operator is working on it."""
+        return self.engine is not None and not self.under_repair
 
     @property
     def is_outdated(self) -> bool:
@@ -438,30 +453,29 @@ class SimNode:
             self.takes_no_part = self.confirming.is_excluded
         self.broken = ""
         self.tickets = Tickets()
-        self.threads = _Threads(self)
+        threads = _Threads(self)
         self._last_post = simulation.now
         cache = EntryCache(restored.last.index, CACHE_BYTES)
         config = simulation.config
-        self._log_worker = _LogWorker(self)
         self._hands = Dispatcher(
             config=config,
             log=data_dir.log,
             snapshots=data_dir.snapshots,
-            transport=self.transport,
+            transport=_Transport(self),
             tickets=self.tickets,
             cache=cache,
-            log_worker=self._log_worker,
+            log_worker=_LogWorker(self),
             apply_worker=ApplyWorker(
                 state_machine=self.machine,
                 snapshots=data_dir.snapshots,
                 log=data_dir.log,
                 cache=cache,
-                threads=self.threads,
+                threads=threads,
                 post=self.post,
                 applied=restored.applied,
                 membership=membership_at(restored),
             ),
-            threads=self.threads,
+            threads=threads,
             post=self.post,
             clock=self.clock,
         )
@@ -503,8 +517,7 @@ class SimNode:
         """Replace the disk, with the record of its durable data. No process may run."""
         self.disk = held.disk
         self.durable, self.view = held.durable.copy(), held.durable.copy()
-        self.unreported.clear()
-        self.unreported.extend(held.unreported)
+        self.unreported = deque(held.unreported)
         self.open_process()
 
     def forget_promises(self, hard_state: HardState) -> None:

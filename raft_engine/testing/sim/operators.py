@@ -62,8 +62,7 @@ class Operators:
         """Return whether every member has the incarnation that the leader knows, and no node is
         damaged or under repair.
         """
-        assert leader.engine is not None
-        state = leader.engine.state
+        state = leader.state
         nodes = self._simulation.nodes
         return (
             not state.membership.is_joint
@@ -101,8 +100,7 @@ class Operators:
 
         def held(outcome: Outcome) -> None:
             if isinstance(outcome, BarrierOutcome):
-                wanted = NodeId(node.me.node_id)
-                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, wanted, True, 60_000.0))
+                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, node.node_id, True, 60_000.0))
                 self._simulation.at(dice.random() * 300, lambda: armed(outcome.log_id))
             else:
                 give_up()
@@ -149,7 +147,7 @@ class Operators:
         node.open_process()
         node.forget_promises(HardState())
         node.needs_reboot, node.under_repair = False, False
-        node.takes_no_part, node.previous_disk = False, None
+        node.forget_copy()
         node.create_directory()
         node.end()
         simulation.record(node, Wiped("blank"), [])
@@ -162,11 +160,10 @@ class Operators:
     def allow_all(self) -> None:
         """Permit every node that the leader fences because it returned with fewer entries."""
         leader = self._simulation.leader()
-        if leader is None or leader.engine is None or leader.engine.state.leader is None:
+        if leader is None or leader.leading is None:
             return
-        state = leader.engine.state
-        fenced = {peer for peer, progress in leader.engine.state.leader.progress.items() if progress.mode is Mode.REVERTED}
-        for peer in sorted(state.membership.members()):
+        fenced = {peer for peer, progress in leader.leading.progress.items() if progress.mode is Mode.REVERTED}
+        for peer in sorted(leader.state.membership.members()):
             if self._simulation.nodes[peer.node_id].me != peer or peer in fenced:
                 self._allow(leader, peer.node_id)
 
@@ -180,7 +177,7 @@ class Operators:
         if leader.engine is None or not self.all_healthy(leader):
             return False
         simulation = self._simulation
-        membership = leader.engine.state.membership
+        membership = leader.state.membership
         wanted = frozenset(number for number in sorted(simulation.nodes) if dice.random() < 0.6)
         wanted = wanted or frozenset({leader.me.node_id})
         retain = dice.random() < 0.3
@@ -189,7 +186,7 @@ class Operators:
         simulation.note("change", f"{membership} -> {sorted(wanted)}")
 
         def promote(outcome: Outcome) -> None:
-            if isinstance(outcome, TriggerOutcome) and outcome.observed and leader.engine is not None:
+            if isinstance(outcome, TriggerOutcome) and outcome.observed:
                 self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=wanted, retain=retain))
 
         if add:
@@ -206,22 +203,23 @@ class Operators:
         self._returns.look()
         look_at_copies()
         leader = simulation.leader()
-        if leader is not None and leader.engine is not None:
+        if leader is not None:
             for node in simulation.nodes.values():
-                if node.broken and not node.under_repair and leader.engine.state.membership.is_member(node.me):
+                if node.broken and not node.under_repair and leader.state.membership.is_member(node.me):
                     self._repair(node, leader)
-            fenced = leader.engine.state.leader.progress.values() if leader.engine.state.leader is not None else ()
+            fenced = leader.leading.progress.values() if leader.leading is not None else ()
             if any(progress.mode is Mode.REVERTED for progress in fenced) and self._chance.random() < 0.3:
                 self.allow_all()
         for node in simulation.nodes.values():
             if node.broken and not node.under_repair and (leader is None or not _is_known(leader, node)):
-                self._repair_non_member(node)
+                present = simulation.leader()  # a repair may have changed it
+                if present is not None and not _is_known(present, node):
+                    self.lose(node, self._chance)  # replacing a node that is not a member is safe at any time
         simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
-        assert leader.engine is not None
         dice = self._chance
-        membership = leader.engine.state.membership
+        membership = leader.state.membership
         if membership.is_joint or any(other.under_repair for other in self._simulation.nodes.values()):
             return
         if self._vote_is_readable(node) and dice.random() < 0.7:
@@ -230,12 +228,6 @@ class Operators:
         elif len(membership.voters()) >= 3 or not membership.is_voter(node.me):
             self._simulation.chaos.count("rejoin_blank")
             self.lose(node, dice)
-
-    def _repair_non_member(self, node: SimNode) -> None:
-        """Replace a node that is not a member, which is safe at any time."""
-        leader = self._simulation.leader()
-        if leader is not None and not _is_known(leader, node):
-            self.lose(node, self._chance)
 
     def _vote_is_readable(self, node: SimNode) -> bool:
         node.open_process()
@@ -249,4 +241,4 @@ class Operators:
 
 
 def _is_known(leader: SimNode, node: SimNode) -> bool:
-    return leader.engine is not None and leader.engine.state.membership.names(node.me.node_id)
+    return leader.engine is not None and leader.state.membership.names(node.me.node_id)

@@ -61,10 +61,10 @@ class Returns:
 
 
 def _is_back(node: SimNode, leader: SimNode, must_hold: int) -> bool:
-    if node.engine is None or leader.engine is None:
+    if node.engine is None:
         return False
-    leading = leader.engine.state.leader
-    is_recovering = node.engine.state.recovery is not None or node.durable.hard_state.recovery is not None
+    leading = leader.leading
+    is_recovering = node.state.recovery is not None or node.durable.hard_state.recovery is not None
     if leading is None or is_recovering or node.durable.last.index < must_hold:
         return False
     progress = leading.progress.get(node.me)

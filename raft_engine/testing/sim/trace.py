@@ -122,14 +122,13 @@ class TraceRecorder:
         elif isinstance(notice, Booted):
             self._booted(node, notice.restored, commands)
         elif node.engine is not None:
-            self._handled(node.me, node.engine.state, notice, commands)
+            self._handled(node.me, node.state, notice, commands)
         self.is_over = self.is_over or len(self.lines) >= self._limit
 
     # -- starts ------------------------------------------------------------------------------------
 
     def _booted(self, node: SimNode, restored: Restored, commands: list[Command]) -> None:
-        assert node.engine is not None
-        state, server = node.engine.state, self.name(node.me)
+        state, server = node.state, self.name(node.me)
         outstanding = deque(command.io_id for command in commands if isinstance(command, LogCommand))
         after = replace(after_of(state), pending=len(outstanding))
         if node.me in self._watched:
