@@ -16,6 +16,7 @@ from pathlib import Path
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.config import Config
 from raft_engine.node_config import SCRUB_INTERVAL_S
+from raft_engine.recipes.endpoints import Access
 from raft_engine.recipes.remote import Machine, connected
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
@@ -145,15 +146,5 @@ def connect(
         TypeError: `kind` is not derived from `Replicated`.
         ConfigError: An endpoint or another argument is invalid.
     """
-    return connected(
-        kind,
-        endpoints,
-        BLOCKING,
-        token=token,
-        token_file=token_file,
-        ca_file=ca_file,
-        cert_file=cert_file,
-        key_file=key_file,
-        timeout_s=timeout_s,
-        insecure_allow_plaintext=insecure_allow_plaintext,
-    )
+    access = Access.of(token, token_file, ca_file, cert_file, key_file)
+    return connected(kind, endpoints, BLOCKING, access, timeout_s, allows_plaintext=insecure_allow_plaintext)

@@ -249,11 +249,7 @@ class ExactlyOnce:
         chunks = self.inner.snapshot()
         sessions = self.table.to_bytes()
 
-        def all_of_it() -> Iterator[bytes]:
-            yield _LENGTH.pack(len(sessions)) + sessions
-            yield from chunks
-
-        return all_of_it()
+        return prefixed(_LENGTH.pack(len(sessions)) + sessions, chunks)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         """Replace the sessions and the wrapped state with those of a snapshot.
@@ -274,12 +270,7 @@ class ExactlyOnce:
         except ValueError as error:
             raise Damaged(str(error), path=f"snapshot {last_log_id}") from error
 
-        def behind() -> Iterator[bytes]:
-            if head[size:]:
-                yield head[size:]
-            yield from rest
-
-        self.inner.restore(behind(), last_log_id)
+        self.inner.restore(prefixed(head[size:] or None, rest), last_log_id)
 
 
 _ASK: Final = object()
@@ -302,6 +293,13 @@ def split_data(data: bytes) -> tuple[int, int, int, bytes] | None:
         return None
     _, session, serial, floor = _WRITE.unpack_from(data)
     return session, serial, floor, data[_WRITE.size :]
+
+
+def prefixed(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield `first`, if there is one, and then the chunks of `rest`. Unlike `chain`, this passes `close` on."""
+    if first is not None:
+        yield first
+    yield from rest
 
 
 def _blank(entry: Entry) -> Entry:

@@ -87,8 +87,7 @@ class Writes(Requests):
         Raises:
             Fatal: The engine has stopped.
         """
-        if self._loop.is_over:
-            raise self._stopped()
+        self._check_running()
         return self._loop.mark(marker, done)
 
     def _check_data(self, data: bytes) -> None:

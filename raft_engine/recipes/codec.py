@@ -28,6 +28,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -228,10 +229,8 @@ class Codec:
             return method.decode_plain_result(data)
         (result,) = scalars_in(data[len(EXACT_MARK) :]) or self._read_result(method, data[len(EXACT_MARK) :])
         if not (is_own and isinstance(method, Command)):
-            try:
+            with suppress(RecursionError):
                 return conformed(result, method.types.get("return", Any), Role.RESULT)
-            except RecursionError:
-                pass
         return result
 
     def _read_result(self, method: Method[..., Any], data: bytes) -> Iterator[Any]:

@@ -111,6 +111,11 @@ class Access(msgspec.Struct, frozen=True):
     cert_file: Path | None
     key_file: Path | None
 
+    @classmethod
+    def of(cls, token: str | None, *files: str | Path | None) -> Access:
+        """Return the credentials with absolute paths. `files` are in the order of the fields."""
+        return cls(token, *(None if path is None else Path(path).expanduser().absolute() for path in files))
+
     def __repr__(self) -> str:
         return "Access(…)"
 

@@ -187,14 +187,10 @@ def connected(
     kind: type[Machine],
     endpoints: str | Sequence[str],
     style: Style,
-    *,
-    token: str | None,
-    token_file: str | Path | None,
-    ca_file: str | Path | None,
-    cert_file: str | Path | None,
-    key_file: str | Path | None,
+    access: Access,
     timeout_s: float,
-    insecure_allow_plaintext: bool,
+    *,
+    allows_plaintext: bool,
 ) -> Machine:
     """Implement `connect` for either style of calls."""
     if not (isinstance(kind, type) and issubclass(kind, Replicated)):
@@ -203,19 +199,16 @@ def connected(
         raise TypeError(
             f"{kind.__name__} is derived from Awaited; pass it to raft_engine.connect, or pass its base class here"
         )
-    if token is not None and token_file is not None:
+    if access.token is not None and access.token_file is not None:
         raise ConfigError("pass either token or token_file")
     if not 0 < timeout_s <= 600:
         raise ConfigError(f"timeout_s is {timeout_s:g}; it must be above 0 and at most 600")
-    has_token = token is not None or token_file is not None
-    urls = checked_urls(endpoints, has_secret=has_token and not insecure_allow_plaintext)
-    files = (
-        None if path is None else Path(path).expanduser().absolute() for path in (token_file, ca_file, cert_file, key_file)
-    )
+    has_token = access.token is not None or access.token_file is not None
+    urls = checked_urls(endpoints, has_secret=has_token and not allows_plaintext)
     importlib.import_module("httpx")  # import now, because the first call may run on an event loop
     machine = kind()
     machine.__class__ = _without_state(kind, machine)
-    machine.raft_connect(RemoteClient(urls, Access(token, *files), style, timeout_s))
+    machine.raft_connect(RemoteClient(urls, access, style, timeout_s))
     return machine
 
 
@@ -277,15 +270,5 @@ def connect(
         TypeError: `kind` is not derived from `Replicated`.
         ConfigError: An endpoint or another argument is invalid.
     """
-    return connected(
-        kind,
-        endpoints,
-        AWAITED,
-        token=token,
-        token_file=token_file,
-        ca_file=ca_file,
-        cert_file=cert_file,
-        key_file=key_file,
-        timeout_s=timeout_s,
-        insecure_allow_plaintext=insecure_allow_plaintext,
-    )
+    access = Access.of(token, token_file, ca_file, cert_file, key_file)
+    return connected(kind, endpoints, AWAITED, access, timeout_s, allows_plaintext=insecure_allow_plaintext)

@@ -33,7 +33,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from raft_engine.api.call_style import Style
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
@@ -65,6 +64,7 @@ from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode, encode_in_order
+from raft_engine.recipes.waiting import Watcher
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -77,19 +77,11 @@ _OWN_ENTRIES: Final[dict[str, type]] = {REPORT: Report, ANNOUNCEMENT: Announceme
 T = TypeVar("T")
 
 
-class Client(Protocol):
+class Client(Watcher, Protocol):
     """Carries the calls of a `Replicated` object to the cluster.
 
     With asyncio the methods return awaitables. Without asyncio they block.
     """
-
-    @property
-    def style(self) -> Style: ...
-
-    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        """Run a query. Return its `Reply` once the encoded result differs from `unless`, or after
-        at most `wait_s`. The method may also return earlier.
-        """
 
     def call(self, request: Request) -> Any:
         """Carry out a command exactly once, and return its result."""
@@ -310,11 +302,9 @@ class Replicated(ServedMachine):
         call = decoded(data)
         if isinstance(call, ExactCall):
             check_fit(self.raft_codec, call, members, is_command=False)
-        what = (
-            self._raft_queries[call.name]
-            if isinstance(call, ExactCall)
-            else plain_method(self.raft_codec, call, members, is_command=False)
-        )
+            what: Method[..., Any] = self._raft_queries[call.name]
+        else:
+            what = plain_method(self.raft_codec, call, members, is_command=False)
         try:
             typed = (
                 self.raft_codec.arguments(call) if isinstance(call, ExactCall) else what.checked(call.arguments, len(data))

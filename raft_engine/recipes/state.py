@@ -391,8 +391,7 @@ class State:
         self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
         values = {name: value for name, value in values.items() if name not in settled and self._is_untouched(name)}
         if any(_encoded(value, self.names) != self._first[name] for name, value in values.items()):
-            for name, value in values.items():  # replace all values, because they may share objects
-                setattr(self._machine, name, value)
+            self._assign(values)  # all values, because they may share objects
         self.after_command()
 
     # -- writing -----------------------------------------------------------------------------------
@@ -422,14 +421,9 @@ class State:
     @_without_collections()
     def content(self) -> Iterator[bytes]:
         """Return the bytes that members compare."""
-        if self.is_exact:
-            return self._exact_content()
-        try:
-            return iter([*encode_in_slices(self._version_2())])
-        except _NOT_VERSION_2:
-            return self._exact_content()
-
-    def _exact_content(self) -> Iterator[bytes]:
+        if not self.is_exact:
+            with contextlib.suppress(*_NOT_VERSION_2):
+                return iter([*encode_in_slices(self._version_2())])
         sessions = self.sessions.to_bytes()
         if self.is_recorded:  # the results depend on the version of the class that computed them
             sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])

@@ -6,7 +6,6 @@ The addresses of `open_raft` are used only to form the cluster.
 from __future__ import annotations
 
 import contextlib
-import logging
 from collections.abc import Mapping
 
 import msgspec
@@ -17,8 +16,6 @@ from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
-
-logger = logging.getLogger("raft_engine.node")
 
 
 def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) -> list[Alarm]:
@@ -36,11 +33,6 @@ def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) 
         for node_id, known in sorted(nodes.items())
         if node_id in given and given[node_id].raft != known.raft
     ]
-
-
-def log_differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) -> None:
-    for alarm in differing_addresses(seen, given):
-        logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
 
 
 async def add_management_addresses(raft: Raft, given: Mapping[NodeId, NodeAddress], _term: Term) -> None:

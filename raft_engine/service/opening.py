@@ -15,7 +15,7 @@ from raft_engine.config import Config
 from raft_engine.errors import Damaged, WrongDirectory
 from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.server.node import Node
-from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
+from raft_engine.service.addresses import add_management_addresses, differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.host import ApplicationHost
@@ -143,7 +143,8 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
         await node.close()
         raise
     raft = host.handle
-    log_differing_addresses(raft.metrics(), members)
+    for alarm in differing_addresses(raft.metrics(), members):
+        logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
     if any(address.management for address in members.values()):
         secured = {member: node.tls.secured(address) for member, address in members.items()}
         raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), lambda _term: None)

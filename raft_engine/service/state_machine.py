@@ -20,7 +20,7 @@ from threading import Lock, get_ident
 from time import monotonic
 from typing import Any, Generic, TypeVar
 
-from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
@@ -272,13 +272,7 @@ class ServiceMachine:
             chunks = self.inner.snapshot()
         if not self.keys.key_count:
             return chunks
-        kept = MARK + b"".join(self.keys.snapshot())
-
-        def all_of_it() -> Iterator[bytes]:
-            yield kept
-            yield from chunks
-
-        return all_of_it()
+        return prefixed(MARK + b"".join(self.keys.snapshot()), chunks)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         rest = iter(chunks)
@@ -290,7 +284,7 @@ class ServiceMachine:
             self.keys.forget(last_log_id)
         self._save_keys()
         with self._gate:
-            self.inner.restore(_joined(first, rest), last_log_id)
+            self.inner.restore(prefixed(first, rest), last_log_id)
             self._inner_applied = last_log_id
         if self._results is not None:
             self._results.skip(last_log_id)
@@ -314,12 +308,6 @@ def _compared(machine: StateMachine) -> Iterator[bytes]:
         return machine.raft_content()
     own = machine.inner if isinstance(machine, ExactlyOnce) else machine
     return iter([own.digest()]) if isinstance(own, SuppliesDigest) else machine.snapshot()
-
-
-def _joined(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:
-    if first is not None:
-        yield first
-    yield from rest
 
 
 def is_object(source: MachineSource) -> bool:
