@@ -20,11 +20,11 @@ import msgspec
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
-from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed, said_yes, stopped_directory, whose
 from raft_engine.common.deployment import here
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
+from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.state_note import read_note, write_note
@@ -106,7 +106,7 @@ def _tls(options: argparse.Namespace) -> NodeTls:
     """
     if options.config is None:
         return NodeTls()
-    config = load(options.config)
+    config = load_node_config(options.config)
     return NodeTls(load_or_refuse(config.tls, config.node_id))
 
 

@@ -20,8 +20,8 @@ the GIL held, and so rarely compete.
 """
 
 
-def limit_arenas(count: int = ARENAS_MAX) -> bool:
-    """Limit the number of arenas to `count`. Call it before threads are started.
+def limit_arenas() -> bool:
+    """Limit the number of arenas. Call it before threads are started.
 
     Returns:
         Whether this C library has arenas. Other libraries need no limit.
@@ -29,4 +29,4 @@ def limit_arenas(count: int = ARENAS_MAX) -> bool:
     import ctypes
 
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    return mallopt is not None and mallopt(_M_ARENA_MAX, count) == 1
+    return mallopt is not None and mallopt(_M_ARENA_MAX, ARENAS_MAX) == 1

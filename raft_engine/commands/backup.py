@@ -20,7 +20,7 @@ from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
 from raft_engine.lifecycle.offline_backup import save_offline
-from raft_engine.storage.files import storage_failed
+from raft_engine.storage.files import disk_errors
 from raft_engine.storage.inspect.lock_holder import holder_of
 
 SUMMARY: Final = "Save the keys in a stopped node's directory, or in data that wipe moved aside, as a backup."
@@ -72,10 +72,8 @@ def run(options: argparse.Namespace) -> int:
             path=str(directory),
             hint="stop the node first, or save its data with: raftctl backup save FILE --stale --node N",
         )
-    try:
+    with disk_errors("saving a backup", Path(options.file)):
         saved = save_offline(directory, Path(options.file), skip_damaged=options.skip_damaged)
-    except OSError as error:
-        raise storage_failed(error, "saving a backup", Path(error.filename or options.file)) from error
     for problem in saved.problems:
         say(f"warning: damage in {problem['path']}: {problem['message']}")
     keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"

@@ -26,15 +26,14 @@ def entry_range(text: str) -> tuple[LogIndex, LogIndex]:
     return LogIndex(int(first)), LogIndex(int(last))
 
 
+def entry_head(entry: Entry) -> dict[str, Any]:
+    """Return the fields of an entry other than its data."""
+    return {"index": entry.index, "term": entry.term, "node_id": entry.node_id, "kind": EntryKind(entry.kind).name.lower()}
+
+
 def entry_report(entry: Entry) -> dict[str, Any]:
     """Return the content of an entry."""
-    report: dict[str, Any] = {
-        "index": entry.index,
-        "term": entry.term,
-        "node_id": entry.node_id,
-        "kind": EntryKind(entry.kind).name.lower(),
-        "data_bytes": len(entry.data),
-    }
+    report = entry_head(entry) | {"data_bytes": len(entry.data)}
     if entry.kind == EntryKind.MEMBERSHIP:
         report["membership"] = str(decode_membership(entry.data))
     elif entry.kind == EntryKind.NORMAL:

@@ -25,6 +25,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 import msgspec
 
 from raft_engine import __version__
+from raft_engine.commands.entries import entry_head
 from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.disk_store import newest_file
 from raft_engine.kv.inspection import opened_view
@@ -33,7 +34,6 @@ from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.log_reading import entries_in, newest_snapshot
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, received_path
-from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import LogId
 from raft_engine.types.snapshot import SnapshotMeta
 
@@ -156,14 +156,7 @@ def _items(blocks: Iterable[KeyBlock | RememberedBlock]) -> Iterator[Line]:
 
 def _entries(path: Path) -> Iterator[Line]:
     for entry in entries_in(path):
-        yield {
-            "line": "entry",
-            "index": entry.index,
-            "term": entry.term,
-            "node_id": entry.node_id,
-            "kind": EntryKind(entry.kind).name.lower(),
-            "data_base64": _base64(entry.data),
-        }
+        yield {"line": "entry", **entry_head(entry), "data_base64": _base64(entry.data)}
 
 
 def _base64(data: bytes) -> str:

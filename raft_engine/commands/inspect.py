@@ -25,13 +25,13 @@ from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
 from raft_engine.commands.export import Exported, export
 from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import file_or_pipe
-from raft_engine.commands.serve import load
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.commands.wipe import add_directory
 from raft_engine.common.deployment import command_line, here
 from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.inspection import describe_state_machine
+from raft_engine.node_config import load_node_config
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.files import FILE_MODE, storage_failed
 from raft_engine.storage.inspect.lock_holder import Progress, fingerprint
@@ -70,7 +70,7 @@ def run(options: argparse.Namespace) -> int:
         StorageFailed: The disk failed.
         BrokenPipeError: The reader of the report has closed its pipe.
     """
-    directory: Path = options.directory or load(options.config).data_dir
+    directory: Path = options.directory or load_node_config(options.config).data_dir
     try:
         return _run(directory, options)
     except BrokenPipeError:

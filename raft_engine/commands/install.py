@@ -14,7 +14,7 @@ from typing import Final
 from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.serve import load
+from raft_engine.node_config import load_node_config
 
 SUMMARY: Final = "Install a node as a systemd service, or update its files."
 _HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
     from raft_engine.common.installer.timers import TIMERS
 
     directory, environment = options.directory.absolute(), sysconfig.get_path("data")
-    config = load(directory / "node.toml")
+    config = load_node_config(directory / "node.toml")
     paths = {name: directory / name for name in ("node.toml", *(timer.token for timer in TIMERS.values()))}
     named = (config.tls.ca, config.tls.key, config.tls.cert) if config.tls else (None, None, None)
     paths |= dict(zip(file_names(config.node_id).values(), [*named, config.tokens_file], strict=True))

@@ -18,15 +18,16 @@ import sys
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
-from raft_engine.commands.serve import add_config, load
+from raft_engine.commands.serve import add_config
 from raft_engine.commands.wipe import not_confirmed, said_yes
 from raft_engine.common.deployment import command_line, here
+from raft_engine.common.recovery_plan import RecoveryPlan
 from raft_engine.common.service_layout import SERVICE
 from raft_engine.errors import WouldLose
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
@@ -44,18 +45,15 @@ from raft_engine.lifecycle.new_cluster import (
     locked,
     opened,
 )
+from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.service.served_class import state_kind_named
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.storage.identity import Identity
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.log_id import entry_text
-
-if TYPE_CHECKING:
-    from raft_engine.common.recovery_plan import RecoveryPlan
-    from raft_engine.node_config import NodeConfig
-    from raft_engine.storage.identity import Identity
-    from raft_engine.types.membership import Membership
+from raft_engine.types.membership import Membership
 
 SUMMARY: Final = "Start a new cluster from a stopped node, or prepare the node to join one. Old data is kept."
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
@@ -108,7 +106,7 @@ def run(options: argparse.Namespace) -> int:
         StorageFailed: The disk failed.
         ConfigError: The settings cannot be used.
     """
-    config: NodeConfig = load(options.config)
+    config = load_node_config(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
     kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)

@@ -1,7 +1,5 @@
 """The command line of `raft-engine`."""
 
-# ruff: noqa: T201 (a program prints)
-
 from __future__ import annotations
 
 import argparse
@@ -52,21 +50,15 @@ def _failed(error: RaftError) -> int:
     return exit_code(error)
 
 
-class PrintVersion(argparse.Action):
-    """Prints the version on one line, which argparse would wrap."""
-
-    def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        print(f"raft-engine {__version__} ({describe_build()})")
-        parser.exit()
-
-
 def make_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="raft-engine", description="One node of a Raft cluster.")
+    # The default formatter would wrap the version in a narrow terminal.
+    parser = argparse.ArgumentParser(
+        prog="raft-engine", description="One node of a Raft cluster.", formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument(
         "--version",
-        action=PrintVersion,
-        nargs=0,
-        default=argparse.SUPPRESS,
+        action="version",
+        version=f"raft-engine {__version__} ({describe_build()})",
         help="print the version and the kind of build, and exit",
     )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")

@@ -12,8 +12,7 @@ import gc
 import os
 import signal
 import sys
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.commands.allocator import limit_arenas
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
@@ -25,9 +24,7 @@ from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog,
 from raft_engine.common.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
 from raft_engine.lifecycle.retries import may_pass
-
-if TYPE_CHECKING:
-    from raft_engine.node_config import NodeConfig
+from raft_engine.node_config import NodeConfig, load_node_config
 
 SUMMARY: Final = "Run a node in the foreground."
 CHECK_SUMMARY: Final = "Check a node's settings."
@@ -97,7 +94,7 @@ def _serve(options: argparse.Namespace) -> int:
     from raft_engine.commands.addresses import check_apart
     from raft_engine.storage.recovery_hints import name_node
 
-    config = load(options.config)
+    config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
     limit_arenas()
     allow_open_files()
@@ -124,7 +121,7 @@ def run_check(options: argparse.Namespace) -> int:
     from raft_engine.server.certificate_watch import load_or_refuse
     from raft_engine.types.machine_kind import MachineKind
 
-    config = load(options.config)
+    config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
     loaded_tls = load_or_refuse(config.tls, config.node_id)
     try:
@@ -178,17 +175,6 @@ def _about_ports(config: NodeConfig) -> list[str]:
             f"{stranger(exposure.management, management)} needs a token, but tokens and data cross the network unencrypted"
         )
     return [peers, clients]
-
-
-def load(path: Path) -> NodeConfig:
-    """Return the settings in node.toml.
-
-    Raises:
-        ConfigError: A setting, or a file that it names, cannot be used.
-    """
-    from raft_engine.node_config import load_node_config
-
-    return load_node_config(path)
 
 
 async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:

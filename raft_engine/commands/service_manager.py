@@ -9,6 +9,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 READY: Final = "READY=1"
@@ -23,10 +24,8 @@ def notify(environment: Mapping[str, str], *messages: str) -> None:
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sending:
         sending.setblocking(False)
-        try:
+        with suppress(OSError):
             sending.sendto("\n".join(messages).encode(), "\0" + address[1:] if address.startswith("@") else address)
-        except OSError:
-            return
 
 
 def sandbox_hint(environment: Mapping[str, str]) -> str:

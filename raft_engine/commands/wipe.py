@@ -24,8 +24,9 @@ from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE, SAID_NO, USAGE
 from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.serve import load
+from raft_engine.common.recovery_plan import EntryId
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
+from raft_engine.node_config import load_node_config
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.wipe import check_barrier
 from raft_engine.storage.directory.wipe_plans import PARTS
@@ -38,14 +39,6 @@ from raft_engine.types.log_id import LogId, entry_text
 SUMMARY: Final = "Move a stopped node's log and snapshots aside. It keeps its vote and catches up from the leader."
 RESTORE_SUMMARY: Final = "Undo wipe or new-cluster on a stopped node, using the data they moved aside."
 _LOG_ID: Final = re.compile(r"T(\d+)-N(\d+)\.(\d+)")
-
-
-class _LogIdBody(msgspec.Struct):
-    """A log id as the HTTP API writes it."""
-
-    term: int
-    node_id: int
-    index: int
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
@@ -97,7 +90,7 @@ def add_confirm(command: argparse.ArgumentParser) -> None:
 
 def _log_id(text: str) -> LogId:
     with contextlib.suppress(msgspec.MsgspecError):
-        log_id = msgspec.json.decode(text, type=_LogIdBody)
+        log_id = msgspec.json.decode(text, type=EntryId)
         text = f"T{log_id.term}-N{log_id.node_id}.{log_id.index}"
     match = _LOG_ID.fullmatch(text)
     if match is None or int(match[3]) == 0:
@@ -157,7 +150,7 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
         NoSuchDirectory: The path is not a data directory.
     """
     if options.config is not None:
-        config = load(options.config)
+        config = load_node_config(options.config)
         path, cluster, node_id = config.data_dir, config.cluster, config.node_id
     else:
         path, cluster, node_id = options.directory, "", NodeId(0)
