@@ -47,40 +47,54 @@ class Call(msgspec.Struct, frozen=True):
 Handler = Callable[[Call], Awaitable[Reply]]
 
 
-class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
+class Description(msgspec.Struct, frozen=True, kw_only=True):
     """The description of one endpoint.
 
     Attributes:
-        request: The type of the body, or None if there is no body.
-        default_wait_s: The wait if the caller specifies none.
+        request: The type of the JSON body or a media type, or None if there is no body.
+        headers: The request headers, besides those that any request may have.
         replies: For each status, the type of the JSON body or a media type.
         codes: The possible problems, besides those that any request may have.
-        has_tag: Whether replies have an ETag. The handler then checks If-Match and If-None-Match
-            itself.
-        is_logged: Returns whether a change with this body goes into the audit log.
+        is_call: Whether this is a call of the application's class. Such calls are data: they are
+            not in the audit log, and they use sessions instead of Idempotency-Key.
     """
 
     method: str
     path: str
     role: Role
     summary: str
-    handle: Handler
-    request: type[msgspec.Struct] | None = None
-    body_bytes_max: int = JSON_BODY_BYTES_MAX
+    request: type[msgspec.Struct] | str | None = None
     query: tuple[str, ...] = ()
-    default_wait_s: float = DEFAULT_WAIT_S
+    headers: tuple[str, ...] = ()
     replies: dict[int, type[msgspec.Struct] | str]
     codes: tuple[str, ...] = ()
-    has_tag: bool = False
     is_call: bool = False
-    """Whether this is a call of the application's class. Such calls are data: they are not in the
-    audit log, and they use sessions instead of Idempotency-Key.
-    """
-    is_logged: Callable[[Any], bool] = lambda _body: True
 
     @property
     def mutates(self) -> bool:
         return self.method != "GET"
+
+    @property
+    def parameters(self) -> tuple[str, ...]:
+        """The allowed query parameters."""
+        return self.query
+
+
+class Endpoint(Description, frozen=True, kw_only=True):
+    """An endpoint that the router serves. `KeyValueRoutes.answer` routes the requests for keys itself.
+
+    Attributes:
+        default_wait_s: The wait if the caller specifies none.
+        has_tag: Whether replies have an ETag. The handler then checks If-Match and If-None-Match
+            itself.
+        is_logged: Returns whether a change with this body goes into the audit log.
+    """
+
+    handle: Handler
+    body_bytes_max: int = JSON_BODY_BYTES_MAX
+    default_wait_s: float = DEFAULT_WAIT_S
+    has_tag: bool = False
+    is_logged: Callable[[Any], bool] = lambda _body: True
 
     @property
     def parameters(self) -> tuple[str, ...]:

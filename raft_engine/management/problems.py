@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple
 
 import msgspec
@@ -154,32 +155,23 @@ PROBLEMS: Final[Mapping[str, Row]] = {
 }
 
 
+@dataclass(eq=False, repr=False)
 class ProblemError(RaftError):
     """A refusal by the endpoint itself, or a refusal that needs a text of its own."""
 
-    def __init__(
-        self,
-        code: str,
-        detail: str,
-        *,
-        hint: str = "",
-        leader: NodeId | None = None,
-        status: int | None = None,
-        headers: tuple[tuple[bytes, bytes], ...] = (),
-        measured: Mapping[str, object] | None = None,
-        key: str | UnsetType = UNSET,
-        revision: int | UnsetType | None = UNSET,
-    ) -> None:
-        super().__init__(detail)
-        self.code = code
-        self.detail = detail
-        self.hint = hint
-        self.leader = leader
-        self.status = PROBLEMS[code].status if status is None else status
-        self.headers = headers
-        self.measured = measured
-        self.key = key
-        self.revision = revision
+    code: str
+    detail: str
+    _: KW_ONLY
+    hint: str = ""
+    leader: NodeId | None = None
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+    measured: Mapping[str, object] | None = None
+    key: str | UnsetType = UNSET
+    revision: int | UnsetType | None = UNSET
+
+    def __post_init__(self) -> None:
+        super().__init__(self.detail)
+        self.status = PROBLEMS[self.code].status
 
 
 def malformed(detail: str, hint: str = "") -> ProblemError:

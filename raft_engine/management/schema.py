@@ -14,6 +14,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from raft_engine.common.deployment import Deployment
+from raft_engine.common.run_record import RunSummary
 from raft_engine.types.hints import HintStep
 
 _INT64_MAX = 2**63 - 1
@@ -378,21 +379,12 @@ class OperationsRequest(Mutation, frozen=True, kw_only=True):
 # --- replies --------------------------------------------------------------------------------------
 
 
-class RunBody(msgspec.Struct, frozen=True, kw_only=True):
+class RunBody(RunSummary, frozen=True, kw_only=True):
     """A run of a runbook that is in progress (`running`), or that stopped before its end.
 
     `text` says which runbook it is, who started it, and which step it has reached. `nodes` are the
     nodes that it is working on. `command` is what to type to finish a stopped run.
     """
-
-    id: str
-    running: bool
-    operator: str
-    step: int
-    steps: int
-    nodes: list[int]
-    text: str
-    command: str
 
 
 class ScrubBody(msgspec.Struct, frozen=True):

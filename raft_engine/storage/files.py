@@ -110,11 +110,8 @@ class Files:
 
     def read_whole(self, path: Path) -> bytes:
         """Return the content of the file at `path`."""
-        descriptor = self.open(path, write=False)
-        try:
+        with open_file(self, path, write=False) as descriptor:
             return self.pread(descriptor, self.size(descriptor), 0)
-        finally:
-            self.close(descriptor)
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write bytes completely, even if the system takes them in parts.
@@ -283,13 +280,10 @@ class Files:
         """
         building = path.with_name(path.name + ".tmp")
         with DiskCall(path):
-            descriptor = self.open(building, create=True)
-            try:
+            with open_file(self, building, create=True) as descriptor:
                 self.cut(descriptor, 0)
                 self.pwrite(descriptor, data, 0)
                 self.fsync(descriptor)
-            finally:
-                self.close(descriptor)
             self.rename(building, path)
             self.fsync_dir(path.parent)
 
@@ -324,6 +318,13 @@ def open_file(files: Files, path: Path, **options: bool) -> Iterator[int]:
         yield descriptor
     finally:
         files.close(descriptor)
+
+
+def make_directory(directory: Path, files: Files) -> None:
+    """Create a directory unless it exists, and make its name durable."""
+    if not files.exists(directory):
+        files.mkdir(directory)
+    files.fsync_dir(directory.parent)  # a killed process may have left the name unsynced
 
 
 def sync_directories(files: Files, *directories: Path) -> None:

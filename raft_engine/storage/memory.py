@@ -16,7 +16,7 @@ import msgspec
 from raft_engine.errors import StorageError
 from raft_engine.storage.interface import LogRun, LogState
 from raft_engine.storage.log.outline import memberships_in
-from raft_engine.storage.snapshot_format import ReadAt, check_snapshot, encode_snapshot, new_snapshot_id, read_chunks
+from raft_engine.storage.snapshot_format import check_snapshot, encode_snapshot, new_snapshot_id, read_chunks
 from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex
@@ -134,7 +134,7 @@ class MemorySnapshots:
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
         data = self._find(meta)
-        return read_chunks(_reader(data), len(data), _MEMORY)
+        return read_chunks(HeldBytes(data).read, len(data), _MEMORY)
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
         return self._find(meta)[offset : offset + bytes_max]
@@ -186,13 +186,9 @@ class MemorySnapshots:
         raise StorageError(f"snapshot {meta.snapshot_id} is gone", path=_MEMORY)
 
 
-def _reader(data: bytes) -> ReadAt:
-    return lambda offset, count: data[offset : offset + count]
-
-
 def _is_undamaged(data: bytes, meta: SnapshotMeta) -> bool:
     try:
-        check_snapshot(_reader(data), meta, _MEMORY)
+        check_snapshot(HeldBytes(data).read, meta, _MEMORY)
     except StorageError:
         return False
     return True

@@ -28,7 +28,7 @@ from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.disk_calls import RecordedFiles
-from raft_engine.storage.files import Files, disk_errors, open_file
+from raft_engine.storage.files import Files, disk_errors, make_directory, open_file
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_format import (
@@ -484,10 +484,7 @@ class SnapshotFiles:
     # --- starting ---------------------------------------------------------------------------------
 
     def _start(self) -> None:
-        if not self._files.exists(self.directory):
-            self._files.mkdir(self.directory)
-        # also if a killed start had created the directory
-        self._files.fsync_dir(self.directory.parent)
+        make_directory(self.directory, self._files)
         for name in self._files.names(self.directory):
             if name.endswith(".tmp"):
                 self._files.unlink(self.directory / name)

@@ -96,7 +96,6 @@ class TwoSlots:
             hint: The remedy if both copies are damaged.
         """
         self._files = files
-        self._path = path
         self._magic = magic
         if not files.exists(path):
             files.replace(path, encode_slot(magic, Slot(1, initial)) * 2)

@@ -61,15 +61,10 @@ class QueryRequest(Mutation, frozen=True, kw_only=True):
     version: _Version = 3
 
 
-class CallReply(Struct, frozen=True, omit_defaults=True):
+class CallReply(outcome.Reply, frozen=True, omit_defaults=True):
     """`value`: the encoded result. If the method raised an exception, `error` is the name of its
     type, `origin` is `module:name` of that type, and `text` is its message.
     """
-
-    value: bytes = b""
-    error: str = ""
-    text: str = ""
-    origin: str = ""
 
 
 class CommandBatch(Mutation, frozen=True, kw_only=True):

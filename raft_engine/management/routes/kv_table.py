@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from raft_engine.management import schema
 from raft_engine.management.access import Role
+from raft_engine.management.endpoint import Description
 
 COLLECTION: Final = "/v1/kv"
 ITEM: Final = "/v1/kv/{key}"
@@ -17,28 +16,6 @@ WRITE_QUERY: Final = ("timeout", "forward", "expect")
 READ_QUERY: Final = ("consistency", "timeout")
 LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", *READ_QUERY)
 DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout")
-
-
-class KeyValueEndpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """The description of one endpoint; `KeyValueRoutes.answer` does the routing."""
-
-    method: str
-    path: str
-    role: Role
-    summary: str
-    request: type[msgspec.Struct] | str | None = None
-    query: tuple[str, ...]
-    headers: tuple[str, ...] = ()
-    replies: dict[int, type[msgspec.Struct] | str]
-    codes: tuple[str, ...]
-
-    @property
-    def mutates(self) -> bool:
-        return self.method != "GET"
-
-    @property
-    def parameters(self) -> tuple[str, ...]:
-        return self.query
 
 
 _WRITE_CODES: Final = (
@@ -56,7 +33,7 @@ _WRITE_CODES: Final = (
 _READ_CODES: Final = ("no_leader", "no_quorum", "recovering", "blank", "timed_out", "raft_stopped", "shutting_down")
 
 KV_ENDPOINTS: Final = (
-    KeyValueEndpoint(
+    Description(
         method="PUT",
         path=ITEM,
         role=Role.WRITE,
@@ -67,7 +44,7 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.WriteReply},
         codes=_WRITE_CODES,
     ),
-    KeyValueEndpoint(
+    Description(
         method="GET",
         path=ITEM,
         role=Role.READ,
@@ -77,7 +54,7 @@ KV_ENDPOINTS: Final = (
         replies={200: OCTETS, 304: ""},
         codes=("key_not_found", "precondition_failed", *_READ_CODES),
     ),
-    KeyValueEndpoint(
+    Description(
         method="DELETE",
         path=ITEM,
         role=Role.WRITE,
@@ -87,7 +64,7 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.WriteReply},
         codes=_WRITE_CODES,
     ),
-    KeyValueEndpoint(
+    Description(
         method="GET",
         path=COLLECTION,
         role=Role.READ,
@@ -96,7 +73,7 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.KeyValueList},
         codes=_READ_CODES,
     ),
-    KeyValueEndpoint(
+    Description(
         method="POST",
         path=COLLECTION,
         role=Role.WRITE,
@@ -106,7 +83,7 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.WriteReply},
         codes=_WRITE_CODES,
     ),
-    KeyValueEndpoint(
+    Description(
         method="DELETE",
         path=COLLECTION,
         role=Role.WRITE,

@@ -14,11 +14,11 @@ import msgspec
 
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Description, Endpoint
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS
 from raft_engine.management.request_response import Reply
-from raft_engine.management.routes.kv_table import KV_ENDPOINTS, KeyValueEndpoint
+from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.table import ENDPOINTS
 
 _REF: Final = "#/components/schemas/{name}"
@@ -86,7 +86,7 @@ def description_json() -> bytes:
 
 def description() -> dict[str, Any]:
     """Return the OpenAPI document."""
-    rows: list[Endpoint | KeyValueEndpoint] = [PAGE, *ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS]
+    rows: list[Description] = [PAGE, *ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS]
     types = {kind for row in rows for kind in (row.request, *row.replies.values()) if isinstance(kind, type)}
     types.add(schema.Problem)
     ordered = sorted(types, key=lambda kind: kind.__name__)
@@ -110,7 +110,7 @@ def description() -> dict[str, Any]:
     }
 
 
-def _operation(row: Endpoint | KeyValueEndpoint, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
+def _operation(row: Description, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": f"{row.method.lower()}{re.sub('[^a-z0-9]+', '_', row.path)}".rstrip("_"),
         "summary": row.summary,
@@ -130,21 +130,20 @@ def _operation(row: Endpoint | KeyValueEndpoint, reference_of: dict[type, dict[s
     return operation
 
 
-def _parameters(row: Endpoint | KeyValueEndpoint) -> list[dict[str, Any]]:
+def _parameters(row: Description) -> list[dict[str, Any]]:
     text = {"type": "string"}
     found: list[dict[str, Any]] = [
         {"name": name, "in": "path", "required": True, "schema": text} for name in re.findall(r"{(\w+)}", row.path)
     ]
     found += [{"name": name, "in": "query", "description": _PARAMETERS[name], "schema": text} for name in row.parameters]
-    headers = list(row.headers) if isinstance(row, KeyValueEndpoint) else []
-    headers += ["X-Raft-Cluster", "X-Raft-Node"]
+    headers = [*row.headers, "X-Raft-Cluster", "X-Raft-Node"]
     if _takes_key(row):
         headers.append("Idempotency-Key")
     return found + [{"name": name, "in": "header", "schema": text} for name in headers]
 
 
-def _takes_key(row: Endpoint | KeyValueEndpoint) -> bool:
-    return row.mutates and not (isinstance(row, Endpoint) and row.is_call)
+def _takes_key(row: Description) -> bool:
+    return row.mutates and not row.is_call
 
 
 def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
@@ -159,7 +158,7 @@ def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict
     return reply
 
 
-def _problems(row: Endpoint | KeyValueEndpoint, reference: dict[str, Any]) -> dict[str, Any]:
+def _problems(row: Description, reference: dict[str, Any]) -> dict[str, Any]:
     """Return one response per status, with its possible codes."""
     codes: Iterable[str] = (
         *row.codes,

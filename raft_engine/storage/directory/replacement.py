@@ -21,7 +21,7 @@ from raft_engine.errors import Damaged, StorageError, WouldLose
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.wipe_plans import PARTS as RETIRED_PARTS
 from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, is_name, new_name
-from raft_engine.storage.files import Files, disk_errors, sync_directories
+from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity
@@ -124,9 +124,9 @@ def finish_replacement(path: Path, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     with disk_errors("finishing an interrupted replacement", path):
-        if files.exists(path / REPLACEMENT_NAME):
+        if files.exists(plan_file := path / REPLACEMENT_NAME):
             files.fsync_dir(path)  # a killed process may have left the plan unsynced
-            _finish(path, _load(path / REPLACEMENT_NAME, files), files)
+            _finish(path, decode_replacement(files.read_whole(plan_file), str(plan_file)), files)
         for name in (INCOMING_NAME, UPLOAD_NAME):
             if files.exists(path / name):
                 remove_tree(path / name, files)
@@ -167,9 +167,7 @@ def remove_tree(path: Path, files: Files) -> None:
 def _finish(path: Path, plan: _Plan, files: Files) -> None:
     comes, goes = path / plan.comes, path / plan.goes
     if plan.goes:
-        if not files.exists(goes):
-            files.mkdir(goes)
-        files.fsync_dir(path)  # a killed process may have left the name unsynced
+        make_directory(goes, files)
         if not files.exists(goes / REPLACED_NAME):
             files.replace(goes / REPLACED_NAME, msgspec.json.encode(plan.replaced))
     _move_old(path, plan, files)
@@ -198,10 +196,6 @@ def _move_old(path: Path, plan: _Plan, files: Files) -> None:
             message = f"{part} appeared in the directory while the data of this node was being replaced"
             raise Damaged(message, path=str(path), hint="move it away")
         files.rename(path / part, path / plan.goes / part)
-
-
-def _load(file: Path, files: Files) -> _Plan:
-    return decode_replacement(files.read_whole(file), str(file))
 
 
 def decode_replacement(data: bytes, path: str) -> _Plan:

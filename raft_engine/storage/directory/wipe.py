@@ -33,7 +33,7 @@ from raft_engine.storage.directory.wipe_plans import (
     new_name,
     notes_in,
 )
-from raft_engine.storage.files import Files, disk_errors, sync_directories
+from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
@@ -171,7 +171,7 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     if plan.retires and read_generation(aside, files) != plan.generation:
         write_generation(aside, plan.retires, files)
     _save(path, plan.recovery, Generations(plan.generation, plan.retires), files)
-    _make_directory(retired, files)
+    make_directory(retired, files)
     for part in PARTS:
         is_fresh = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
         if files.exists(path / part) and not files.exists(retired / part) and not is_fresh:
@@ -251,7 +251,7 @@ def _name_older_wipes(path: Path, files: Files) -> None:
 def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     retired, aside = path / plan.retired, path / plan.aside
     if not files.exists(aside / NOTE_NAME):
-        _make_directory(aside, files)
+        make_directory(aside, files)
         present = _kept(path, files)[0].recovery
         note = Wipe(plan.aside, present or Recovery(BEFORE_LOG, "undone"), present)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
@@ -365,9 +365,3 @@ def _save(path: Path, recovery: Recovery | None, stored: Generations, files: Fil
     with closing(HardStateFile(path, files)) as hard_state:
         hard_state.save(msgspec.structs.replace(hard_state.value, recovery=recovery), stored)
         hard_state.sync()
-
-
-def _make_directory(directory: Path, files: Files) -> None:
-    if not files.exists(directory):
-        files.mkdir(directory)
-    files.fsync_dir(directory.parent)  # a killed process may have left the name unsynced

@@ -65,29 +65,22 @@ _BY_PART: Final = {
 
 def problem_of(error: StorageError, part: Part, kind: Kind | None = None) -> Report:
     """Return the report of a `StorageError`."""
-    if isinstance(error, NewerFormat):
-        kind = Kind.NEWER_FORMAT
-    return _problem(error.message, part, kind or _BY_PART[part], error.path, error.offset, error.record)
+    kind = Kind.NEWER_FORMAT if isinstance(error, NewerFormat) else kind or _BY_PART[part]
+    return {
+        "part": part.value,
+        "kind": kind.value,
+        "path": error.path,
+        "offset": error.offset,
+        "record": error.record,
+        "message": error.message,
+        "means": _LOST_DATA if (part, kind) == (Part.STATE_MACHINE, Kind.LOST_ENTRIES) else MEANS[kind],
+    }
 
 
 def unreadable(error: OSError, part: Part, path: Path) -> Report:
     """Return the report of a file that the operating system cannot read. A missing file is lost."""
-    kind = _BY_PART[part] if isinstance(error, FileNotFoundError) else Kind.UNREADABLE
-    return _problem(
-        f"the file cannot be read: {error.strerror or error}", part, kind, str(error.filename or path), None, None
-    )
-
-
-def _problem(message: str, part: Part, kind: Kind, path: str, offset: int | None, record: int | None) -> Report:
-    return {
-        "part": part.value,
-        "kind": kind.value,
-        "path": path,
-        "offset": offset,
-        "record": record,
-        "message": message,
-        "means": _LOST_DATA if (part, kind) == (Part.STATE_MACHINE, Kind.LOST_ENTRIES) else MEANS[kind],
-    }
+    problem = StorageError(f"the file cannot be read: {error.strerror or error}", path=str(error.filename or path))
+    return problem_of(problem, part, None if isinstance(error, FileNotFoundError) else Kind.UNREADABLE)
 
 
 def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, membership: Membership | None) -> list[str]:

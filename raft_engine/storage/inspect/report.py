@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
+from msgspec.structs import asdict
+
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
@@ -478,12 +480,7 @@ class _Inspection:
         with suppress(OSError):
             contact = load_contact(self._path, self._files)
             if contact is not None:
-                return {
-                    "at": contact.at,
-                    "leader": contact.leader,
-                    "term": contact.term,
-                    "last": log_id_report(contact.last),
-                }
+                return asdict(contact) | {"last": log_id_report(contact.last)}
         return None
 
     def _noted_damage(self, directory: Path, paths: list[Path]) -> None:
@@ -587,9 +584,7 @@ def _is_passing(name: str) -> bool:
 
 def log_id_report(log_id: LogId) -> Report | None:
     """Return a log id as a report holds it."""
-    if log_id == BEFORE_LOG:
-        return None
-    return {"term": log_id.term, "node_id": log_id.node_id, "index": log_id.index}
+    return None if log_id == BEFORE_LOG else asdict(log_id)
 
 
 def log_id_in(value: Report | None) -> LogId:
@@ -601,8 +596,5 @@ def _membership(membership: Membership) -> Report:
     return {
         "configs": [{str(node_id): incarnation for node_id, incarnation in config.items()} for config in membership.configs],
         "learners": {str(node_id): incarnation for node_id, incarnation in membership.learners.items()},
-        "nodes": {
-            str(node_id): {"raft": address.raft, "management": address.management}
-            for node_id, address in membership.nodes.items()
-        },
+        "nodes": {str(node_id): asdict(address) for node_id, address in membership.nodes.items()},
     }

@@ -15,7 +15,7 @@ from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Result
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
-from raft_engine.storage.files import Files, disk_errors, open_file
+from raft_engine.storage.files import Files, disk_errors, make_directory, open_file
 from raft_engine.storage.interface import SendsFile
 from raft_engine.storage.memory import HeldBytes
 from raft_engine.storage.snapshot_format import encode_snapshot, read_chunks, read_meta
@@ -42,9 +42,7 @@ class FileStore(MemoryStore, SendsFile):
         self._files = files
         self._path = data / STATE_MACHINE_DIRECTORY / "state"
         with disk_errors("opening the state machine", self._path):
-            if not files.exists(self._path.parent):
-                files.mkdir(self._path.parent)
-            files.fsync_dir(data)
+            make_directory(self._path.parent, files)
             files.fsync_dir(self._path.parent)
             if files.exists(self._path):
                 self._load()
