@@ -176,33 +176,18 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 _LEAST: Final[Mapping[str, int]] = {
-    "election_timeout_min_ms": 1,
-    "election_timeout_max_ms": 1,
-    "heartbeat_interval_ms": 1,
+    # A number must be at least 1, unless it is listed below.
+    **{field.name: 1 for field in msgspec.structs.fields(Config) if type(field.default) is int},
     "heartbeat_min_interval_ms": 0,
-    "stall_timeout_ms": 1,
-    "max_payload_entries": 1,
-    "max_payload_bytes": 1,
-    "max_inflight_requests": 1,
-    "max_append_entries": 1,
     "api_batch_linger_ms": 0,
     "replication_linger_ms": 0,
     "busy_poll_us": 0,
     "replication_lag_threshold": 0,
     "snapshot_logs_since_last": 0,
-    "snapshot_log_bytes_since_last": 1,
-    "snapshot_max_chunk_size_bytes": 1,
-    "install_snapshot_timeout_ms": 1,
     "snapshot_send_bytes_per_s": 0,
     "max_in_snapshot_log_to_keep": 0,
     "max_in_snapshot_log_bytes_to_keep": 0,
-    "purge_batch_size": 1,
-    "api_channel_size": 1,
-    "state_machine_channel_size": 1,
-    "max_uncommitted_bytes": 1,
     "removed_leader_step_down_ms": -1,
-    "reconnect_backoff_min_ms": 1,
-    "reconnect_backoff_max_ms": 1,
 }
 
 MOST: Final[Mapping[str, tuple[int, str]]] = {
