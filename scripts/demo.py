@@ -37,7 +37,7 @@ DEADLINE_S = 120.0
 """For anything that is awaited, on a busy machine too."""
 ELECTIONS_MAX = 10
 FIRST_PORT = 9101
-CALM = "\n[raft]\nelection_timeout_min_ms = 1500\nelection_timeout_max_ms = 3000\n"
+CALM = "\n[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000\nstall_timeout_ms = 60000\n"
 """With the defaults, one sync of 300 ms makes a transfer of leadership fail."""
 HTTP = httpx.Client(trust_env=False)
 T = TypeVar("T")
@@ -100,7 +100,7 @@ def tour() -> None:
 
 def start_cluster() -> None:
     """Write the settings of three nodes, and start them."""
-    print("# (Their election timeouts are ten times the default, in case this machine is busy.)")
+    print("# (Their timeouts are twenty times the default, in case this machine is busy.)")
     option = port_option()
     sandbox = Sandbox.create(PLACE / "nodes", 3, int(option[-1]) if option else FIRST_PORT)
     for settings in sandbox.directory.glob("*/node.toml"):
@@ -284,7 +284,8 @@ class Writer:
     def _write(self) -> None:
         at = 0
         while not self._stop.is_set():
-            key, value = f"load/{len(self.acknowledged):06}", os.urandom(64)
+            key = f"load/{len(self.acknowledged):06}"
+            value = key.encode() * 6  # the same for each attempt, because one that timed out may take effect later
             named = None
             with suppress(httpx.HTTPError):
                 reply = HTTP.put(f"{self._urls[at % len(self._urls)]}/v1/kv/{key}", content=value)

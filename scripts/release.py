@@ -32,7 +32,7 @@ MAIN_JOB = (
     "rejoin-node 3 --yes --confirm dev",
     "verify digest",
 )
-CALM = "\n[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000\n"
+CALM = "\n[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000\nstall_timeout_ms = 60000\n"
 """The disk is still busy with the installation, and by default a sync of 300 ms makes an election fail."""
 _LEFT_OUT = ("RAFT", "PYTHON", "VIRTUAL_ENV")
 """Beginnings of the variables that would lead a program back to this clone or to a real cluster."""
