@@ -11,12 +11,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 import pytest
 
 from benchmarks import systems
+from tests.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
 
 def test_a_put_that_was_answered_is_in_the_files_of_two_nodes(tmp_path, monkeypatch):
     monkeypatch.setattr(systems, "WORK", tmp_path)
+    monkeypatch.setattr(systems, "free_ports", free_ports)
     with systems.UpperBound() as bound:
         request = urllib.request.Request(f"{bound.urls[0]}/v1/kv/k", b"the value", method="PUT")
         with urllib.request.urlopen(request, timeout=10) as reply:
