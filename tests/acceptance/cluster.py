@@ -12,6 +12,7 @@ import base64
 import json
 import os
 import random
+import re
 import shlex
 import shutil
 import signal
@@ -40,7 +41,7 @@ RAFT = {"election_timeout_min_ms": 3000, "election_timeout_max_ms": 6000, "heart
 on a busy machine too.
 """
 STEADY = RAFT | {"stall_timeout_ms": 60_000}
-"""A slow disk causes no alarm and no handover either. Releases before 0.5 refuse the setting."""
+"""A slow disk causes no alarm and no handover either. Releases before 0.5 are started without the setting."""
 QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartbeat_interval_ms": 60}
 """For tests in which leaders die: they have to be ready for one more election at any time."""
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}
@@ -67,6 +68,16 @@ def last_of(text: str) -> str:
     """Return the last lines, none of them longer than a person reads."""
     lines = [line if len(line) <= 500 else f"{line[:500]}… ({len(line)} characters)" for line in text.splitlines()]
     return "\n".join([f"… ({len(lines) - LAST_LINES} lines before)"] * (len(lines) > LAST_LINES) + lines[-LAST_LINES:])
+
+
+def first_leader(members: Sequence[str]) -> int:
+    """Return the node to elect first. It differs between tests, but not between two runs of a test.
+
+    The environment variable FIRST_LEADER names another node. Outside pytest, the choice is random.
+    """
+    if (named := os.environ.get("FIRST_LEADER")) in members:
+        return int(named)
+    return int(random.Random(os.environ.get("PYTEST_CURRENT_TEST")).choice(members))
 
 
 @dataclass
@@ -220,6 +231,8 @@ class Node:
     def launch(self, *options: str, before: Sequence[str] = ()) -> None:
         """Start the process, and wait for nothing."""
         assert not self.alive
+        if self.source != ROOT:
+            self.config.write_text(re.sub(r"stall_timeout_ms = .*", "", self.config.read_text("utf-8")), "utf-8")
         words = ["serve", "--config", str(self.config), *options]
         if self.forks and not before and self.source == ROOT:
             self.process = forked.ForkedNode(words, self.log, self.source)
@@ -432,7 +445,7 @@ raft = "{node.raft_address}"
             return answers[-1] != "member_unreachable"
 
         wait_until(initialised, "the cluster is initialised")
-        first = self[int(random.choice(list(members)))]  # which would come about an election timeout later, by chance
+        first = self[first_leader(list(members))]
 
         def leads_or_follows() -> bool:
             return first.status()["leader"] is not None or first.post("/v1/trigger/elect", wait="1s").status_code == 200

@@ -49,13 +49,13 @@ _failed = pytest.StashKey[bool]()
 
 @pytest.fixture
 def make_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ClusterMaker]:
-    """Make a cluster with the settings a test wants; it is not started. Ended, and its data removed
+    """Make a cluster with the settings a test wants, or else `STEADY`; it is not started. Ended, and its data removed
     if the test passed.
     """
     made: list[Cluster] = []
 
     def make(count: int = 3, **raft: int | bool) -> Cluster:
-        cluster = Cluster(tmp_path / f"c{len(made)}", count, **raft)
+        cluster = Cluster(tmp_path / f"c{len(made)}", count, **(raft or STEADY))
         cluster.fork_nodes()
         made.append(cluster)
         return cluster

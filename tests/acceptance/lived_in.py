@@ -72,10 +72,9 @@ class LivedIn(Cluster):
         self.ask_leader("/v1/membership/voters", {"voters": voters})
 
     def shrink(self) -> None:
-        """Remove all members but nodes 1 to 3, and purge the log beyond that."""
+        """Let node 1 lead, remove all members but nodes 1 to 3, and purge the log beyond that."""
         others = [node_id for node_id in self.nodes if node_id not in VOTERS]
-        if self.leader().node_id in others:
-            self.raftctl("transfer-leader", "--to", "1", "--yes")
+        self.raftctl("transfer-leader", "--to", "1", "--yes")
         for node_id in others:
             self.raftctl("member", "remove", str(node_id), "--yes", "--confirm", self.name)
             self.retire(node_id)

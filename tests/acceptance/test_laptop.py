@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.acceptance.cluster import ROOT, STEADY
+from tests.acceptance.cluster import ROOT
 
 LINES = """
 status
@@ -37,7 +37,7 @@ for line in sys.argv[1:]:
 
 @pytest.mark.slow
 def test_remote_commands_need_nothing_that_only_linux_has(make_cluster):
-    cluster = make_cluster(3, **STEADY)
+    cluster = make_cluster()
     cluster.begin()
     (cluster.directory / "backups").mkdir()
     done = subprocess.run(

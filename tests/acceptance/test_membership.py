@@ -38,6 +38,7 @@ def test_a_node_is_added_promoted_demoted_and_removed_under_load(grown: Cluster)
         assert roles(grown)[4] == "voter"
         load.more(30)
         grown.raftctl("member", "demote", "2", "--yes")
+        grown.leader(among=(1, 3, 4))  # if node 2 led, it hands over after it has replied
         assert roles(grown)[2] == "learner"
         grown.raftctl("member", "remove", "2", "--yes")
         assert 2 not in roles(grown), "the context no longer has its endpoint"
