@@ -109,7 +109,7 @@ FAULTS = (
         3,
         "snapshot",
         "`--dry-run` carries out the plan",
-        ("actions.perform", "        _show_plans(session, judged)\n        return False\n", "        return True\n"),
+        ("actions.perform", "        print_plans(session, judged)\n", "        return True\n"),
         ("client.http", 'if self._read_only and method != "GET":', "if False:"),
     ),
     fault(
