@@ -105,7 +105,7 @@ class EtcdCluster:
             self._end(number)
         for process in Path("/proc").glob("[0-9]*"):  # started by raftctl's drivers, in the folder of this cluster
             with suppress(OSError):
-                if (process / "cwd").readlink() == self.folder and (process / "exe").samefile(self.program):
+                if (process / "cwd").readlink() == self.folder.resolve() and (process / "exe").samefile(self.program):
                     os.kill(int(process.name), signal.SIGKILL)
 
     def fill(self, count: int, size: int = 10) -> bool:
