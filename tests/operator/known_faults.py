@@ -110,7 +110,7 @@ FAULTS = (
         "snapshot",
         "`--dry-run` carries out the plan",
         ("actions.perform", "        print_plans(session, judged)\n", "        return True\n"),
-        ("client.http", 'if self._read_only and method != "GET":', "if False:"),
+        ("client.http", 'if self.read_only and method != "GET":', "if False:"),
     ),
     fault(
         "refused_after_a_change",
