@@ -48,6 +48,10 @@ def test_a_message_is_an_arrow_from_its_sender():
     assert columns[arrow] in "LC"  # it arrives at the one who campaigns
 
 
+def test_no_message_is_shown_as_late_on_a_calm_network():
+    assert "ms before]" not in drawn(6)
+
+
 def test_crashes_losses_and_cut_links_are_rows_of_their_own():
     text = drawn(6, Faults(crashes_per_s=2, partitions_per_s=2, drop=0.1))
     assert "its process is killed" in text

@@ -75,7 +75,7 @@ class Recorder:
         """The times of the steps that changed nothing."""
         self._roles: dict[NodeId, str] = {}
         self._known: dict[NodeId, tuple[object, ...]] = {}
-        self._sent: deque[tuple[object, float]] = deque(maxlen=2000)
+        self._sent: deque[tuple[object, float, Command]] = deque(maxlen=2000)
         """The messages sent, with their times. The commands are kept so that no new object gets the
         id of an old command.
         """
@@ -100,7 +100,7 @@ class Recorder:
         for command in commands:
             if isinstance(command, SendMessage | ReplicateEntries):
                 sent = command.message if isinstance(command, SendMessage) else command
-                self._sent.append((_key(node.node_id, command.target.node_id, sent), now))
+                self._sent.append((_key(node.node_id, command.target.node_id, sent), now, command))
         if is_news:
             text = "; ".join([part for part in (head, *texts) if part])
             self.rows.append(Row(now, node.node_id, text, dict(self._roles), source))
@@ -136,7 +136,7 @@ class Recorder:
 
     def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
         wanted = _key(source, target, message)
-        return next((at for key, at in self._sent if key == wanted), now)
+        return next((at for key, at, _command in self._sent if key == wanted), now)
 
 
 def _key(source: NodeId, target: NodeId, sent: Message | ReplicateEntries) -> object:
