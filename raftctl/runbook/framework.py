@@ -289,7 +289,7 @@ class Runbook(abc.ABC):
 
     @abc.abstractmethod
     def receipt(self, run: Run) -> Facts:
-        """Return the results of a finished run; by default its state."""
+        """Return the results of a finished run."""
 
     @abc.abstractmethod
     def receipt_lines(self, data: Mapping[str, Any]) -> Sequence[Part]:
