@@ -10,6 +10,8 @@ following arguments:
 - `-program`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
   hexadecimal digits of its SHA-256; `first_values`, the msgpack `[[attribute, …], frames]`, whose
   frames have the first values of those attributes that are unchanged.
+- `-deployment`: the same, and `code`. It replaces `-program` once every member has reported version 5,
+  and the first such entry begins that version. Earlier releases stop at it.
 - `-time`: `since`, the index of the previous such entry; `passed_ms` since then; `ages` of leases in
   ms, by the index of their last change.
 """
@@ -29,20 +31,22 @@ from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import encode_call
 from raft_engine.recipes.leases import Lease
-from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, Announcement, State
+from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, TRACKED, Announcement, Deployment, State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 
-RECIPES_VERSION: Final = RECORDED
+RECIPES_VERSION: Final = TRACKED
 """The version of this package's entries.
 
 - Version 1 has commands.
 - Version 2 adds sessions, and locks with a queue.
 - Version 3 adds exact snapshots, and claims.
 - Version 4 adds exact calls, programs, and the ages of leases.
+- Version 5 adds the hashes of the members' code.
 """
 REPORT: Final = ""
 ANNOUNCEMENT: Final = "-program"
+DEPLOYMENT: Final = "-deployment"
 TIME_NOTE: Final = "-time"
 """The names of the entries that a member writes by itself. No command can have such a name."""
 REPORTS_S: Final = 1.0
@@ -90,15 +94,23 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in reports]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        announcement = Announcement(node, tuple(members), state.program.encoded, state.unsettled_values())
-        entries.insert(0, entry_of(ANNOUNCEMENT, announcement))
+        fields = node, tuple(members), state.program.encoded, state.unsettled_values()
+        if _may_use(TRACKED, state, members):
+            entries.insert(0, entry_of(DEPLOYMENT, Deployment(*fields, state.code)))
+        else:
+            entries.insert(0, entry_of(ANNOUNCEMENT, Announcement(*fields)))
     return entries
+
+
+def _may_use(version: int, state: State, members: Collection[int]) -> bool:
+    return state.version >= version or state.all_know(version, members)
 
 
 def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
     """Return whether this node can announce its program, and has not done so."""
-    may_announce = state.is_recorded or state.all_know(RECORDED, members)
-    return may_announce and state.programs.of_members.get(node) != state.program.id
+    if _may_use(TRACKED, state, members) and (state.version < TRACKED or state.programs.code.get(node, "") != state.code):
+        return True
+    return _may_use(RECORDED, state, members) and state.programs.of_members.get(node) != state.program.id
 
 
 class Announcer:

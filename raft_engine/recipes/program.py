@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import inspect
+import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, Flag
 from types import UnionType
@@ -27,7 +29,7 @@ from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddic
 import msgspec
 
 from raft_engine.recipes.attributes import may_be_state, used_by_commands
-from raft_engine.recipes.calls import Method
+from raft_engine.recipes.calls import Command, Method
 from raft_engine.recipes.values.annotations import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
 from raft_engine.recipes.values.coercion import MAPPINGS, SEQUENCES, is_abstract_collection
 from raft_engine.recipes.values.exact import Foreign, Shape
@@ -133,6 +135,19 @@ def _kind_name(kind: Kind) -> str:
 
 
 # -- describing a class ----------------------------------------------------------------------------
+
+
+def code_of(owner: type) -> str:
+    """Return a hash of the modules that define the application's commands, or an empty string if
+    they have no source text. A comment changes the hash too, so it may only inform people.
+    """
+    bases = [base for base in owner.__mro__ if not base.__module__.startswith("raft_engine.")]
+    modules = [base.__module__ for base in bases if any(isinstance(member, Command) for member in vars(base).values())]
+    try:
+        text = "".join(inspect.getsource(sys.modules[name]) for name in modules)
+    except (OSError, TypeError, KeyError):
+        return ""
+    return text and _id_of(text.encode())[:8]
 
 
 def result_place(method: Method[..., Any]) -> str:
@@ -306,7 +321,7 @@ class Check:
 # -- the record of the cluster ---------------------------------------------------------------------
 
 
-class Programs(msgspec.Struct, frozen=True, dict=True):
+class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     """The part of the state that records programs. The object is replaced as a whole, so any thread
     may read it.
 
@@ -315,23 +330,26 @@ class Programs(msgspec.Struct, frozen=True, dict=True):
             snapshots may still use the class names of these programs.
         of_members: The id of each member's program.
         attributes: The attributes whose first value is settled.
+        code: The hash of each member's source text, if it is known.
     """
 
     encoded: dict[str, bytes] = {}
     of_members: dict[int, str] = {}
     attributes: tuple[str, ...] = ()
+    code: dict[int, str] = {}
 
     @functools.cached_property
     def by_id(self) -> dict[str, Program]:
         return {name: msgspec.msgpack.decode(data, type=Program) for name, data in self.encoded.items()}
 
-    def with_member(self, node: int, program: bytes, members: Collection[int], attributes: Iterable[str]) -> Programs:
+    def with_member(self, node: int, program: bytes, code: str, members: Collection[int], settled: list[str]) -> Programs:
         """Return the record after an announcement. Nodes that are not among `members` are left out."""
         staying = {member: name for member, name in self.of_members.items() if member in members}
         return Programs(
             self.encoded | {_id_of(program): program},
             dict(sorted((staying | {node: _id_of(program)}).items())),
-            tuple(sorted({*self.attributes, *attributes})),
+            tuple(sorted({*self.attributes, *settled})),
+            {member: known for member, known in (self.code | {node: code}).items() if known and member in (node, *members)},
         )
 
     def knows(self, name: str) -> bool:

@@ -37,7 +37,7 @@ from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
 from raft_engine.recipes.admission import check_fit, decoded, plain_method
-from raft_engine.recipes.announcing import ANNOUNCEMENT, RECIPES_VERSION, REPORT, TIME_NOTE, Announcer, Report
+from raft_engine.recipes.announcing import ANNOUNCEMENT, DEPLOYMENT, RECIPES_VERSION, REPORT, TIME_NOTE, Announcer, Report
 from raft_engine.recipes.attributes import check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
@@ -58,7 +58,7 @@ from raft_engine.recipes.calls import (
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
-from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, State, detached
+from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, Deployment, State, detached
 from raft_engine.recipes.styles import styled
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
@@ -73,7 +73,12 @@ from raft_engine.types.reply import Reply
 __all__ = ["RECIPES_VERSION", "Client", "NotYetSupported", "Replicated", "UnknownCall", "command", "query"]
 
 FAILURES_MAX: Final = 100
-_OWN_ENTRIES: Final[dict[str, type]] = {REPORT: Report, ANNOUNCEMENT: Announcement, TIME_NOTE: TimeNote}
+_OWN_ENTRIES: Final[dict[str, type]] = {
+    REPORT: Report,
+    ANNOUNCEMENT: Announcement,
+    DEPLOYMENT: Deployment,
+    TIME_NOTE: TimeNote,
+}
 T = TypeVar("T")
 
 

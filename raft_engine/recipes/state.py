@@ -54,6 +54,10 @@ names that begin with `raft.`.
 In a digest, the fields of objects are sorted by name, and shapes omit their sixth item, the letters for
 the fields. A digest leaves out the results in the sessions, and the attributes that the node's class
 lacks.
+
+**The state, version 5**
+
+A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text.
 """
 
 from __future__ import annotations
@@ -77,7 +81,7 @@ from raft_engine.errors import NewerFormat
 from raft_engine.recipes import attributes
 from raft_engine.recipes.calls import Method
 from raft_engine.recipes.leases import Leases, Recorded
-from raft_engine.recipes.program import Program, Programs, describe
+from raft_engine.recipes.program import Program, Programs, code_of, describe
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
@@ -92,7 +96,7 @@ SESSIONS_MAX: Final = 1000
 FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
 CLUSTER: Final = 0
 """The key in `versions` that describes the state itself instead of a member. Its value is `SORTED`,
-`EXACT` or `RECORDED`, or the key is absent.
+`EXACT`, `RECORDED` or `TRACKED`, or the key is absent.
 """
 SORTED: Final = 2
 """Some member has a snapshot of version 2, so the order of dicts may differ between the members."""
@@ -100,6 +104,8 @@ EXACT: Final = 3
 """All members know version 3, and their states are exactly the same."""
 RECORDED: Final = 4
 """All members know version 4: they announce their programs, and calls are exact."""
+TRACKED: Final = 5
+"""All members know version 5: they track the attributes that commands use, and announce their code."""
 MARK: Final = b"\xc1"
 """The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
 begins with this byte.
@@ -154,6 +160,16 @@ class Announcement(msgspec.Struct, frozen=True):
     first_values: bytes
 
 
+class Deployment(Announcement, frozen=True):
+    """The announcement of version 5.
+
+    Attributes:
+        code: The hash of the member's source text.
+    """
+
+    code: str
+
+
 class State:
     """Reads and replaces the state of one object."""
 
@@ -169,6 +185,7 @@ class State:
         self.leases = Leases()
         self.commands, self.queries = commands, queries
         self.owner = type(machine).__name__
+        self.code = code_of(type(machine))
         self.wants_snapshot = False
         """Whether this node has applied commands before version 4, and needs a snapshot so that it
         never replays them. The effects of those commands depend on first values and constructors,
@@ -193,6 +210,11 @@ class State:
         did not exist.
         """
         self._warned: set[str] = set()
+
+    @property
+    def version(self) -> int:
+        """The version of the recipes that every member knows, as of the last applied entry."""
+        return self.versions.get(CLUSTER, 0)
 
     @property
     def is_exact(self) -> bool:
@@ -385,8 +407,10 @@ class State:
         """
         unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
         settled = {*self.programs.attributes}
-        self.programs = self.programs.with_member(announcement.node, announcement.program, announcement.members, unsettled)
-        self.versions[CLUSTER] = RECORDED
+        version, code = (TRACKED, announcement.code) if isinstance(announcement, Deployment) else (RECORDED, "")
+        node, members = announcement.node, announcement.members
+        self.programs = self.programs.with_member(node, announcement.program, code, members, unsettled)
+        self.versions[CLUSTER] = max(self.version, version)
         values, foreign = self._read_values([data], self.programs, None)
         self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
         values = {name: value for name, value in values.items() if name not in settled and self._is_untouched(name)}
@@ -404,7 +428,7 @@ class State:
         writer = self._writer(Purpose.SNAPSHOT)
         values = {**self._own(self.sessions.to_bytes()), **self.values()}
         self._write(writer, values | {name: value for name, (_, value) in self._foreign.items()}, with_types=True)
-        chunks = [MARK + bytes([RECORDED if self.is_recorded else EXACT]), *writer.finish()]
+        chunks = [MARK + bytes([max(self.version, EXACT)]), *writer.finish()]
         if not self.is_exact:
             with contextlib.suppress(*_NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
                 chunks = [*encode_in_slices({**self._version_2(), _EXACT: chunks})]
@@ -514,8 +538,8 @@ class State:
             return attributes.holds_data(getattr(error, "value", None))
 
     def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
-        if head[1] not in (EXACT, RECORDED):
-            raise NewerFormat(f"the state has version {head[1]}; this program reads up to {RECORDED}", path="snapshot")
+        if head[1] not in (EXACT, RECORDED, TRACKED):
+            raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
         chunks = chain((head[2:],), rest)
         return (
             self._read_values([*chunks], Programs(), {}) if head[1] == EXACT else self._read_values(chunks, Programs(), None)

@@ -8,6 +8,7 @@ from decimal import Decimal
 import msgspec
 import pytest
 
+from raft_engine.recipes import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.core.builder import at, entry
 from tests.recipes.golden import make_theatre
@@ -42,7 +43,19 @@ def test_version_3_is_written_unchanged(cls):
     assert path_of(cls, 3).read_bytes() == b"".join(made(cls, 3).snapshot()) == b"".join(golden(cls, 3).snapshot())
 
 
-def test_version_4_is_written_unchanged_and_read():
+def test_version_5_begins_with_the_last_member(monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr(announcing, "RECIPES_VERSION", 4)
+        cluster = MemoryCluster({1: Shop, 2: Shop})
+    for node, version in ((1, 4), (2, 5)):
+        while due := announcing.due_entries(cluster.nodes[node].raft_state, node, cluster.nodes, has_snapshot=False):
+            cluster.write(due[0])
+        assert {version} == {machine.raft_state.version for machine in cluster.nodes.values()}
+        assert version == cluster.snapshot(1)[1][0][1] == cluster.restarted(Shop, cluster.snapshot(1)).raft_state.version
+
+
+def test_version_4_is_written_unchanged_and_read(monkeypatch):
+    monkeypatch.setattr(announcing, "RECIPES_VERSION", 4)
     cluster, log, state = make_theatre.made(), make_theatre.LOG.read_bytes(), make_theatre.STATE.read_bytes()
     assert log == msgspec.msgpack.encode([entry.data for entry in cluster.log])
     assert state == b"".join(cluster.snapshot(1)[1])
