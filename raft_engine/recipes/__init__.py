@@ -4,6 +4,7 @@ machines written as classes.
 
 import sys
 
+from raft_engine.recipes.deploying import prepare_deploy
 from raft_engine.recipes.leading import while_leading
 from raft_engine.recipes.locks import LockBusy, LockLost
 from raft_engine.recipes.replicated import NotYetSupported, Replicated, command, query
@@ -22,6 +23,7 @@ __all__ = [
     "Replicated",
     "Shared",
     "command",
+    "prepare_deploy",
     "query",
     "while_leading",
 ]

@@ -15,10 +15,11 @@ import msgspec
 from raft_engine.api.exactly_once import OPEN, split_data, write_data
 from raft_engine.common.wording import node_list
 from raft_engine.errors import Rejected
+from raft_engine.recipes.announcing import EXPECTATION, Expectation, entry_of
 from raft_engine.recipes.calls import OTHER_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
-from raft_engine.recipes.program import Program
-from raft_engine.recipes.state import CLUSTER, State
+from raft_engine.recipes.program import EXPECTED, Program
+from raft_engine.recipes.state import CLUSTER, TRACKED, State
 
 _MIXED: Final = "the members run different versions of the class"
 _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
@@ -59,6 +60,8 @@ def decoded(data: bytes) -> Call | ExactCall:
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     state, call = codec.state, decoded(data)
+    if isinstance(call, ExactCall) and call.name == EXPECTATION:
+        return _expectation(state, call)
     if isinstance(call, ExactCall) and not state.is_recorded:
         raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
     if isinstance(call, Call):
@@ -74,21 +77,35 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
     return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=without).encoded()
 
 
+def _expectation(state: State, call: ExactCall) -> bytes:
+    """Return the entry for a call of `prepare_deploy`."""
+    if state.version < TRACKED:
+        raise NotYetSupported("prepare_deploy needs a later raft_engine on every member")
+    data = Neutral(call, state).arguments.get("program")
+    try:
+        return entry_of(EXPECTATION, Expectation(None if data is None else msgspec.msgpack.decode(data, type=Program)))
+    except (msgspec.MsgspecError, TypeError, RecursionError, UnicodeError) as error:
+        raise Rejected(f"the argument of prepare_deploy does not describe a class: {error}") from error
+
+
 def _not_everywhere(state: State, command: str, members: Collection[int]) -> list[str]:
-    """Return this node's attributes that another member lacks.
+    """Return this node's attributes that another member lacks, which are set aside for the command.
 
     Raises:
-        NotYetSupported: In some member's version, the command changes an attribute that another lacks.
+        NotYetSupported: The versions of the command store its effect in different attributes, so
+            setting those aside would lose the effect. Programs before version 5 cannot rule that out.
     """
-    programs = _programs(state, members)
+    programs = state.programs.in_force(members)
     if all(program.id == state.program.id for program in programs.values()):
         return []
-    for name in sorted({name for program in programs.values() for name in program.changes.get(command, ())}):
-        if lacking := [node for node, program in programs.items() if name not in program.attributes]:
+    changes = [{*program.changes.get(command, ())} for program in programs.values()]
+    only_adds = state.version >= TRACKED and set.intersection(*changes) in changes
+    for name in () if only_adds else sorted(set.union(*changes)):
+        if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
             raise NotYetSupported(
-                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {node_list(lacking)}"
+                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )
-    return sorted({name for program in programs.values() for name in state.program.attributes.keys() - program.attributes})
+    return sorted({name for program in programs.values() for name in state.program.missing_in(program)})
 
 
 def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
@@ -107,7 +124,7 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
     if found or call.name in methods:
         return found[0] if found else methods[call.name]
     problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} on this member"
-    programs = _programs(codec.state, members).values()
+    programs = codec.state.programs.in_force(members).values()
     if any(call.name in (program.commands if is_command else program.queries) for program in programs):
         raise NotYetSupported(f"{problem}, but other members have it")
     raise Rejected(f"{problem}; {OTHER_VERSION}")
@@ -121,7 +138,7 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
         None if only the plain form can hold the arguments, and all members run the same program.
     """
     own = codec.state.program
-    others = [program for program in _programs(codec.state, members).values() if program.id != own.id]
+    others = [program for program in codec.state.programs.in_force(members).values() if program.id != own.id]
     for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
         for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
             if msgspec.msgpack.encode(field) in data:  # the conversion would skip this field
@@ -138,12 +155,10 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
         return None
 
 
-def _programs(state: State, members: Collection[int]) -> dict[int, Program]:
-    """Return the program of each member. A member that has announced none is still joining, and is
-    left out.
-    """
-    programs = state.programs
-    return {node: programs.by_id[name] for node, name in programs.of_members.items() if node in members}
+def _where(nodes: list[int]) -> str:
+    """Name the members, or else the expected version, that a call has to wait for."""
+    members = [node for node in nodes if node != EXPECTED]
+    return node_list(members) if members else "the version given to prepare_deploy; deploy it, or pass None to cancel"
 
 
 def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_command: bool) -> None:
@@ -155,7 +170,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         Rejected: The data is invalid.
     """
     state = codec.state
-    neutral, programs = Neutral(call, state), _programs(state, members)
+    neutral, programs = Neutral(call, state), state.programs.in_force(members)
     own = neutral.problem(state.program, is_command=is_command)
     if own or (is_command and any(program.id != state.program.id for program in programs.values())):
         problems = {
@@ -166,7 +181,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         if own and len(lacking) == len(problems):
             raise NoSuchCall(f"{own}; {OTHER_VERSION}")
         if own or lacking:
-            where = f"; not yet on {node_list(lacking)}" if lacking else ""
+            where = f"; not yet on {_where(lacking)}" if lacking else ""
             raise NotYetSupported(f"{_MIXED}: {own or problems[lacking[0]]}{where}")
     if neutral.objects and is_command:
         try:

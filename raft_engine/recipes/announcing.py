@@ -12,6 +12,7 @@ following arguments:
   frames have the first values of those attributes that are unchanged.
 - `-deployment`: the same, and `code`. It replaces `-program` once every member has reported version 5,
   and the first such entry begins that version. Earlier releases stop at it.
+- `-prepare_deploy`: `program`, a `Program` or nil. A member writes it for a caller of `prepare_deploy`.
 - `-time`: `since`, the index of the previous such entry; `passed_ms` since then; `ages` of leases in
   ms, by the index of their last change.
 """
@@ -31,6 +32,7 @@ from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import encode_call
 from raft_engine.recipes.leases import Lease
+from raft_engine.recipes.program import Program
 from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, TRACKED, Announcement, Deployment, State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
@@ -42,11 +44,12 @@ RECIPES_VERSION: Final = TRACKED
 - Version 2 adds sessions, and locks with a queue.
 - Version 3 adds exact snapshots, and claims.
 - Version 4 adds exact calls, programs, and the ages of leases.
-- Version 5 adds the hashes of the members' code.
+- Version 5 adds the hashes of the members' code, all attributes to programs, and `prepare_deploy`.
 """
 REPORT: Final = ""
 ANNOUNCEMENT: Final = "-program"
 DEPLOYMENT: Final = "-deployment"
+EXPECTATION: Final = "-prepare_deploy"
 TIME_NOTE: Final = "-time"
 """The names of the entries that a member writes by itself. No command can have such a name."""
 REPORTS_S: Final = 1.0
@@ -72,6 +75,12 @@ class Report(msgspec.Struct, frozen=True):
     members: tuple[int, ...] = ()
 
 
+class Expectation(msgspec.Struct, frozen=True):
+    """The arguments of the entry that sets `Programs.expected`."""
+
+    program: Program | None
+
+
 def entry_of(name: str, arguments: msgspec.Struct) -> bytes:
     """Return the data of a report, an announcement or a time note."""
     return encode_call(name, msgspec.structs.asdict(arguments), 0)
@@ -94,11 +103,13 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in reports]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        fields = node, tuple(members), state.program.encoded, state.unsettled_values()
+        known_members, values = tuple(members), state.unsettled_values()
         if _may_use(TRACKED, state, members):
-            entries.insert(0, entry_of(DEPLOYMENT, Deployment(*fields, state.code)))
+            entries.insert(
+                0, entry_of(DEPLOYMENT, Deployment(node, known_members, state.full_program.encoded, values, state.code))
+            )
         else:
-            entries.insert(0, entry_of(ANNOUNCEMENT, Announcement(*fields)))
+            entries.insert(0, entry_of(ANNOUNCEMENT, Announcement(node, known_members, state.interface.encoded, values)))
     return entries
 
 
@@ -183,7 +194,9 @@ class Announcer:
             Refused: There was no quorum in time.
             Fatal: The engine has stopped.
         """
-        if self._has_waited and not self._is_due(raft):
+        # During a deploy, a node that lags would set aside attributes that are in effect already.
+        programs = self._state.programs.in_force(members_of(raft)).values()
+        if self._has_waited and not self._is_due(raft) and len({program.id for program in programs}) <= 1:
             return
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s

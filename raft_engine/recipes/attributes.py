@@ -128,16 +128,12 @@ class Uses(NamedTuple):
     """The names of the attributes that the application's commands use, directly or through methods.
 
     Attributes:
-        read: The attributes that are read, on any object.
-        assigned: The attributes that are assigned, on any object.
         own: The attributes of `self` that are assigned.
         own_read: The attributes of `self` that are read.
         opened: The part of `own_read` whose values may be changed in place, because the code does
             more than test or search those values.
     """
 
-    read: set[str]
-    assigned: set[str]
     own: set[str]
     own_read: set[str]
     opened: set[str]
@@ -145,7 +141,11 @@ class Uses(NamedTuple):
 
 @functools.lru_cache(maxsize=1024)
 def used_by_commands(cls: type, only: str | None = None) -> Uses:
-    """Find the uses of attributes in the bytecode of all commands, or of the command named `only`."""
+    """Find the uses of attributes in the bytecode of all commands, or of the command named `only`.
+
+    The result is part of a `Program`, which members need before a command has run, and must equal
+    that of 0.4.0. It misses uses in other functions, so it never keeps an attribute out of a snapshot.
+    """
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
         if not base.__module__.startswith("raft_engine."):
@@ -153,7 +153,7 @@ def used_by_commands(cls: type, only: str | None = None) -> Uses:
                 members.setdefault(name, []).append(member)
     todo = [name for name, found in members.items() if any(isinstance(member, Command) for member in found)]
     todo = [name for name in todo if only in (None, name)]
-    uses = Uses(set(), set(), set(), set(), set())
+    uses = Uses(set(), set(), set())
     while todo:
         for member in members.pop(todo.pop(), ()):
             todo += _note_uses([*_instructions(member)], uses)
@@ -164,10 +164,8 @@ def _note_uses(steps: list[dis.Instruction], uses: Uses) -> Iterator[str]:
     """Add the attributes of one function to `uses`, and yield their names."""
     for at, step in enumerate(steps):
         if step.opname in ("STORE_ATTR", "DELETE_ATTR"):
-            uses.assigned.add(step.argval)
             is_own = _loads_self(steps[at - 1])
         elif step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"):
-            uses.read.add(step.argval)
             is_own = steps[at - 1].opname == "COPY" and _loads_self(steps[at - 2])  # self.name += 1
             if _loads_self(steps[at - 1]):
                 uses.own_read.add(step.argval)

@@ -43,6 +43,8 @@ below, followed by the arguments."""
 _ONE_OF, _LITERAL, _COLLECTION = "|", "=", "*"
 _UNNAMED: Final = ""
 """The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
+EXPECTED: Final = 0
+"""Stands for `Programs.expected` among the ids of members."""
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
@@ -76,12 +78,14 @@ class Record(msgspec.Struct, frozen=True):
         return {*self.fields.types, *self.members}
 
 
-class Program(msgspec.Struct, frozen=True, dict=True):
+class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     """Everything that decides whether a version of a class can apply a call or hold a state.
 
     Attributes:
         attributes: The annotated attributes, and any others that commands use.
         changes: For each command of the application, the attributes that it may change.
+        held: The other attributes of a new object, which commands may reach through any function.
+            None before version 5.
     """
 
     commands: dict[str, Signature]
@@ -89,6 +93,15 @@ class Program(msgspec.Struct, frozen=True, dict=True):
     attributes: dict[str, Type]
     classes: dict[str, Record]
     changes: dict[str, list[str]]
+    held: list[str] | None = None
+
+    @functools.cached_property
+    def all_attributes(self) -> set[str]:
+        return {*self.attributes, *(self.held or ())}
+
+    def missing_in(self, other: Program) -> set[str]:
+        """Return the attributes of this program that `other` is known to lack."""
+        return ({*self.attributes} if other.held is None else self.all_attributes) - other.all_attributes
 
     @functools.cached_property
     def encoded(self) -> bytes:
@@ -331,12 +344,15 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         of_members: The id of each member's program.
         attributes: The attributes whose first value is settled.
         code: The hash of each member's source text, if it is known.
+        expected: The program of `prepare_deploy`, which counts like that of a member until the
+            members' programs change.
     """
 
     encoded: dict[str, bytes] = {}
     of_members: dict[int, str] = {}
     attributes: tuple[str, ...] = ()
     code: dict[int, str] = {}
+    expected: Program | None = None
 
     @functools.cached_property
     def by_id(self) -> dict[str, Program]:
@@ -345,12 +361,21 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     def with_member(self, node: int, program: bytes, code: str, members: Collection[int], settled: list[str]) -> Programs:
         """Return the record after an announcement. Nodes that are not among `members` are left out."""
         staying = {member: name for member, name in self.of_members.items() if member in members}
+        of_members = dict(sorted((staying | {node: _id_of(program)}).items()))
         return Programs(
             self.encoded | {_id_of(program): program},
-            dict(sorted((staying | {node: _id_of(program)}).items())),
+            of_members,
             tuple(sorted({*self.attributes, *settled})),
-            {member: known for member, known in (self.code | {node: code}).items() if known and member in (node, *members)},
+            {member: known for member, known in (self.code | {node: code}).items() if known and member in of_members},
+            self.expected if {*of_members.values()} == {*self.of_members.values()} else None,
         )
+
+    def in_force(self, members: Collection[int]) -> dict[int, Program]:
+        """Return the programs that a command must fit, by member, and the expected one under `EXPECTED`.
+        A member that has announced none is still joining, and is left out.
+        """
+        announced = {node: self.by_id[name] for node, name in self.of_members.items() if node in members}
+        return announced if self.expected is None else announced | {EXPECTED: self.expected}
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

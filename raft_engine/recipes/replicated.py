@@ -37,7 +37,17 @@ from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
 from raft_engine.recipes.admission import check_fit, decoded, plain_method
-from raft_engine.recipes.announcing import ANNOUNCEMENT, DEPLOYMENT, RECIPES_VERSION, REPORT, TIME_NOTE, Announcer, Report
+from raft_engine.recipes.announcing import (
+    ANNOUNCEMENT,
+    DEPLOYMENT,
+    EXPECTATION,
+    RECIPES_VERSION,
+    REPORT,
+    TIME_NOTE,
+    Announcer,
+    Expectation,
+    Report,
+)
 from raft_engine.recipes.attributes import check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
@@ -55,11 +65,13 @@ from raft_engine.recipes.calls import (
     origin_of,
     query,
 )
-from raft_engine.recipes.codec import Codec, ExactCall, Neutral, Request, decode_any_call
+from raft_engine.recipes.codec import Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
+from raft_engine.recipes.replaying import Replay
 from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, Deployment, State, detached
 from raft_engine.recipes.styles import styled
+from raft_engine.recipes.tracking import Tracker
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
 from raft_engine.recipes.values.kinds import SortedSet
@@ -77,6 +89,7 @@ _OWN_ENTRIES: Final[dict[str, type]] = {
     REPORT: Report,
     ANNOUNCEMENT: Announcement,
     DEPLOYMENT: Deployment,
+    EXPECTATION: Expectation,
     TIME_NOTE: TimeNote,
 }
 T = TypeVar("T")
@@ -127,6 +140,7 @@ class Replicated(ServedMachine):
     _raft_definition: ClassVar[tuple[int, contextvars.Context]] = (0, contextvars.Context())
     """The thread that defined the class, and the context variables of that thread."""
     _raft_sets: Collection[str] = ()
+    _raft_tracker: Tracker | None = None
     _raft_has_run_plain = False
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -155,6 +169,7 @@ class Replicated(ServedMachine):
         self.raft_state = State(self, self._raft_commands, self._raft_queries)
         self._raft_sets = frozenset(self.raft_state.sets)
         self.raft_codec = Codec(self.raft_state)
+        self._raft_replay = Replay(self.raft_state, self.raft_local)
         self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
         self.raft_versions = self.raft_state.versions
         """For each node id, the latest version of the application's commands that the node knows,
@@ -167,6 +182,8 @@ class Replicated(ServedMachine):
         def __setattr__(self, name, value):  # noqa: ANN001, ANN204
             if name in self._raft_sets and type(value) is set and self.raft_state.is_recorded:
                 value = SortedSet(value)
+            if self._raft_tracker and name not in self._raft_tracker.used:
+                self._raft_tracker.note_assignment(name)
             super().__setattr__(name, value)
 
     # -- the application's side --------------------------------------------------------------------
@@ -332,14 +349,14 @@ class Replicated(ServedMachine):
     def raft_prepare(self) -> None:
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
-        self.raft_state.prepare()
+        self._raft_tracker = self.raft_state.tracker
         self._raft_in_context(bool)
 
     def raft_content(self) -> Iterator[bytes]:
         return self.raft_state.content()
 
     def raft_program(self) -> str:
-        return self.raft_state.program.id
+        return self.raft_state.interface.id
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED
@@ -370,7 +387,7 @@ class Replicated(ServedMachine):
         return BEFORE_LOG
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        self.raft_state.prepare()
+        self._raft_tracker = self.raft_state.tracker
         try:
             return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
         except UnknownCall as error:
@@ -413,7 +430,8 @@ class Replicated(ServedMachine):
             return None
         # A member that cannot carry out the call must stop here, or its state would differ.
         what = self._raft_command(call)
-        typed = self._raft_exact_arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
+        aside = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
+        typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
         self._raft_has_run_plain |= not state.is_recorded
@@ -422,10 +440,7 @@ class Replicated(ServedMachine):
             what.make_repeatable(typed)
         self.applying_thread = get_ident()
         try:
-            if isinstance(call, ExactCall) and (call.without or call.program != state.program.id):
-                with state.set_aside(state.unknown_to(call.program, call.without)):
-                    result = self._raft_in_context(what.run, self, typed)
-            else:
+            with state.tracker.command(aside):
                 result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
@@ -441,12 +456,6 @@ class Replicated(ServedMachine):
                 return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
         return detached(result, self)
 
-    def _raft_exact_arguments(self, call: ExactCall) -> dict[str, Any]:
-        program = self.raft_state.program
-        if call.program != program.id and (problem := Neutral(call, self.raft_state).problem(program, is_command=True)):
-            raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
-        return self.raft_codec.arguments(call)
-
     def _raft_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
         the error shares nothing with the state.
@@ -456,11 +465,13 @@ class Replicated(ServedMachine):
         vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
         return failure_of(error)
 
-    def _raft_note(self, note: Report | Announcement | TimeNote, index: int) -> None:
+    def _raft_note(self, note: Report | Announcement | Expectation | TimeNote, index: int) -> None:
         state = self.raft_state
         if isinstance(note, Announcement):
             state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
             state.record(note)
+        elif isinstance(note, Expectation):
+            state.programs = msgspec.structs.replace(state.programs, expected=note.program)
         elif isinstance(note, TimeNote):
             state.leases.apply(note, index, self.raft_leases())
             self.raft_time_noted()

@@ -57,7 +57,8 @@ lacks.
 
 **The state, version 5**
 
-A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text.
+A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text, and
+`expected`, the program of `prepare_deploy`. A program also has `held`.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
-from types import FunctionType, UnionType
+from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 import msgspec
@@ -82,6 +83,7 @@ from raft_engine.recipes import attributes
 from raft_engine.recipes.calls import Method
 from raft_engine.recipes.leases import Leases, Recorded
 from raft_engine.recipes.program import Program, Programs, code_of, describe
+from raft_engine.recipes.tracking import Tracker, encoded
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
@@ -119,7 +121,6 @@ _PLAIN: Final = "?"
 """A marker that is used in place of an annotation. It means that the value is plain data from a
 state of version 2.
 """
-_ABSENT: Final = object()
 _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
@@ -199,17 +200,8 @@ class State:
         for name, annotation in self._types.items():
             setattr(machine, name, attributes.first_value(type(machine), name, annotation))
         self.sets = [name for name, annotation in self._types.items() if _may_be_set(annotation)]
-        self._is_prepared = False
-        self._factories: dict[str, FunctionType] = {}
-        self._assigned: list[str] = []
-        """The undeclared attributes that are certainly part of the state, because commands assign them."""
         self._foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
-        self._first: dict[str, list[bytes] | None] = {}
-        """The encoded first value of each attribute, declared or not. None means that the attribute
-        did not exist.
-        """
-        self._warned: set[str] = set()
 
     @property
     def version(self) -> int:
@@ -218,11 +210,11 @@ class State:
 
     @property
     def is_exact(self) -> bool:
-        return self.versions.get(CLUSTER, 0) >= EXACT
+        return self.version >= EXACT
 
     @property
     def is_recorded(self) -> bool:
-        return self.versions.get(CLUSTER, 0) >= RECORDED
+        return self.version >= RECORDED
 
     def all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this version of the recipes or a later one."""
@@ -241,78 +233,48 @@ class State:
     @functools.cached_property
     def _names_of_version_3(self) -> Names:
         names = Names(type(self._machine), is_version_3=True)
-        for name, factory in self._factories.items():
+        for name, factory in self.tracker.factories.items():
             names.add_function(name, factory)
         return names
 
     def _names_of(self, *, is_recorded: bool) -> Names:
-        names = self.prepare()
-        return names if is_recorded else self._names_of_version_3
+        return self.tracker.names if is_recorded else self._names_of_version_3
 
     def _writer(self, purpose: Purpose) -> Writer:
         return Writer(self._names_of(is_recorded=self.is_recorded), purpose if self.is_recorded else Purpose.VERSION_3)
 
     @functools.cached_property
-    def program(self) -> Program:
-        """The description of this version of the class."""
+    def interface(self) -> Program:
+        """The program of version 4, which depends only on the class."""
         return describe(type(self._machine), self.commands.values(), self.queries.values(), self._types, self.names)
+
+    @functools.cached_property
+    def full_program(self) -> Program:
+        """The program of version 5."""
+        return msgspec.structs.replace(self.interface, held=sorted(self.tracker.first.keys() - self.interface.attributes))
+
+    @property
+    def program(self) -> Program:
+        """The description of this version of the class, in the form that the cluster uses."""
+        return self.full_program if self.version >= TRACKED else self.interface
 
     def renamed(self, shape: Shape) -> Any:
         """Return the class that has replaced a class of a recorded program, or None."""
         return self.names.find(self.programs.name_in(self.program, shape.name or "") or "")
 
-    def prepare(self) -> Names:
-        """Record the first values, now that `__init__` has run.
+    @functools.cached_property
+    def tracker(self) -> Tracker:
+        """The first values and the uses of the attributes. Read this only after `__init__` has run.
 
         Raises:
             TypeError: A first value cannot be kept.
         """
-        if self._is_prepared:
-            return self.names
         machine = self._machine
         cls: Any = type(machine)
         for name, meaning in attributes.ENGINES_NUMBERS.items():
             if not isinstance(getattr(machine, name), int):
                 raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
-        read, assigned, own, *_ = attributes.used_by_commands(cls)
-        undeclared = sorted(name for name in read | assigned if self._may_be_state(name, is_assigned=name in assigned))
-        names = self.names
-        for name in (*self._types, *undeclared):
-            value = getattr(machine, name, _ABSENT)
-            if isinstance(value, defaultdict) and isinstance(value.default_factory, FunctionType):
-                names.add_function(name, value.default_factory)
-                self._factories[name] = value.default_factory
-            try:
-                self._first[name] = None if value is _ABSENT else _encoded(value, names)
-            except CannotKeep as error:
-                if name in self._types:
-                    raise TypeError(f"{cls.__name__}.{name}: {error}; {attributes.LOCAL_HINT}") from None
-                self._leave_out(name, error)
-        self._assigned = [name for name in undeclared if name in own and name in self._first]
-        self._is_prepared = True
-        return names
-
-    def _leave_out(self, name: str, error: Exception) -> None:
-        """Warn that an undeclared attribute cannot be stored.
-
-        Raises:
-            CannotKeep: The attribute holds data, so a node that restarts would differ from the
-                others.
-        """
-        owner = self.owner
-        if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
-            raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
-        if name not in self._warned:
-            self._warned.add(name)
-            logger.warning("%s.%s is left out of snapshots: %s; %s", owner, name, error, attributes.LOCAL_HINT)
-
-    def _may_be_state(self, name: str, *, is_assigned: bool) -> bool:
-        """Return whether commands may change this undeclared attribute."""
-        machine, cls = self._machine, type(self._machine)
-        if name in self._types or not attributes.may_be_state(cls, name):
-            return False
-        value = getattr(machine, name, None)
-        return value is not self.versions and (is_assigned or type(value) not in SCALARS)
+        return Tracker(machine, self._types, self.names)
 
     def after_command(self) -> None:
         """Make the attributes that are sets iterate in sorted order."""
@@ -338,58 +300,20 @@ class State:
         self.versions[CLUSTER] = EXACT
         self.after_command()
 
-    def unknown_to(self, program_id: str, without: Collection[str]) -> list[str]:
-        """Return the attributes that some member lacked when an entry was written.
-
-        Args:
-            program_id: The program of the member that wrote the entry.
-            without: The attributes of that program which other members lacked.
-        """
-        writer = self.programs.by_id.get(program_id, self.program)
-        return [
-            name
-            for name in self._first
-            if name in without or (name in self.program.attributes and name not in writer.attributes)
-        ]
-
-    @contextlib.contextmanager
-    def set_aside(self, names: Iterable[str]) -> Iterator[None]:
-        """Give attributes their first values during one command, and undo the command's changes to
-        them.
-
-        A command may maintain an attribute that the previous version lacks. Without this step, a
-        node that replays earlier entries would differ from a node that restores a snapshot.
-        """
-        kept = {name: getattr(self._machine, name, _ABSENT) for name in names}
-        self._assign({name: self._first_value(name) for name in kept})
-        try:
-            yield
-        finally:
-            self._assign(kept)
-
-    def _assign(self, values: dict[str, Any]) -> None:
-        for name, value in values.items():
-            if value is _ABSENT:
-                vars(self._machine).pop(name, None)
-            else:
-                setattr(self._machine, name, value)
+    @property
+    def foreign_names(self) -> Collection[str]:
+        """The attributes that this node stores only for other versions of the class."""
+        return self._foreign.keys()
 
     # -- first values ------------------------------------------------------------------------------
-
-    def _is_untouched(self, name: str) -> bool:
-        value = getattr(self._machine, name, _ABSENT)
-        try:
-            return value is not _ABSENT and _encoded(value, self.names) == self._first[name]
-        except CannotKeep:
-            return False
 
     def unsettled_values(self) -> bytes:
         """Return `Announcement.first_values`. For an attribute that has already changed, only the
         name is included.
         """
-        self.prepare()
-        unsettled = sorted({*self._types, *self._assigned} - {*self.programs.attributes})
-        writer, untouched = Writer(self.names, Purpose.SNAPSHOT), [*filter(self._is_untouched, unsettled)]
+        assigned = attributes.used_by_commands(self._machine.__class__).own & self.tracker.first.keys()
+        unsettled = sorted({*self._types, *assigned} - {*self.programs.attributes})
+        writer, untouched = Writer(self.names, Purpose.SNAPSHOT), [*filter(self.tracker.is_untouched, unsettled)]
         self._write(writer, {name: getattr(self._machine, name) for name in untouched}, with_types=True)
         data = b"".join(writer.finish())
         if len(data) > FIRST_VALUES_BYTES_MAX:
@@ -413,9 +337,9 @@ class State:
         self.versions[CLUSTER] = max(self.version, version)
         values, foreign = self._read_values([data], self.programs, None)
         self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
-        values = {name: value for name, value in values.items() if name not in settled and self._is_untouched(name)}
-        if any(_encoded(value, self.names) != self._first[name] for name, value in values.items()):
-            self._assign(values)  # all values, because they may share objects
+        values = {name: value for name, value in values.items() if name not in settled and self.tracker.is_untouched(name)}
+        if any(encoded(value, self.names) != self.tracker.first[name] for name, value in values.items()):
+            self.tracker.assign(values)  # all values, because they may share objects
         self.after_command()
 
     # -- writing -----------------------------------------------------------------------------------
@@ -427,7 +351,8 @@ class State:
         """
         writer = self._writer(Purpose.SNAPSHOT)
         values = {**self._own(self.sessions.to_bytes()), **self.values()}
-        self._write(writer, values | {name: value for name, (_, value) in self._foreign.items()}, with_types=True)
+        foreign = {name: value for name, (_, value) in self._foreign.items() if name not in values}
+        self._write(writer, values | foreign, with_types=True)
         chunks = [MARK + bytes([max(self.version, EXACT)]), *writer.finish()]
         if not self.is_exact:
             with contextlib.suppress(*_NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
@@ -463,24 +388,10 @@ class State:
 
     def values(self) -> dict[str, Any]:
         """Return the attributes that a snapshot has."""
-        return {**self._declared(), **self._undeclared()}
+        return {**self._declared(), **self.tracker.undeclared(self.programs.attributes)}
 
     def _declared(self) -> dict[str, Any]:
         return {name: getattr(self._machine, name) for name in sorted(self._types) if hasattr(self._machine, name)}
-
-    def _undeclared(self) -> dict[str, Any]:
-        """Return the unannotated attributes that commands use, if they have changed or their first
-        value is settled.
-        """
-        names, changed = self.prepare(), {}
-        for name, first in self._first.items():
-            value = _ABSENT if name in self._types else getattr(self._machine, name, _ABSENT)
-            try:
-                if value is not _ABSENT and (_encoded(value, names) != first or name in self.programs.attributes):
-                    changed[name] = value
-            except (CannotKeep, RuntimeError) as error:  # the value is a callback, or another thread is changing it
-                self._leave_out(name, error)
-        return changed
 
     def _write(self, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
         for name, value in values.items():
@@ -504,7 +415,6 @@ class State:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state. If the data is invalid, raise an exception and change nothing."""
-        self.prepare()
         rest, head = iter(chunks), b""
         while len(head) < 2 and (chunk := next(rest, None)) is not None:
             head += chunk
@@ -519,23 +429,14 @@ class State:
         if _SESSIONS in values:
             sessions.replace(values[_SESSIONS])
         versions = msgspec.convert(dict(values[_VERSIONS]), dict[int, int])
-        for name in self._first.keys() - values.keys():
-            if name in self._types or self._has_changed(name):
-                values[name] = self._first_value(name)
+        restored = self.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
         self.sessions, self._foreign, self.programs = sessions, foreign, values.get(_PROGRAMS, Programs())
         self.leases.replace(leases)
         self.versions.clear()
         self.versions.update(versions)
-        self._assign({name: values[name] for name in self._first if name in values})
+        self.tracker.assign(restored)
         if self.is_exact:
             self.after_command()
-
-    def _has_changed(self, name: str) -> bool:
-        """Return whether an undeclared attribute has a value that a snapshot of this object would keep."""
-        try:
-            return hasattr(self._machine, name) and _encoded(getattr(self._machine, name), self.names) != self._first[name]
-        except (CannotKeep, RuntimeError) as error:
-            return attributes.holds_data(getattr(error, "value", None))
 
     def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
         if head[1] not in (EXACT, RECORDED, TRACKED):
@@ -575,7 +476,7 @@ class State:
             value = next(items)
             if name == _PROGRAMS:
                 values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
-            elif name in self._first or name.startswith("-"):
+            elif name.startswith("-") or self._is_own(name, described, programs, reader):
                 if renames is not None:
                     shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
                     later = {
@@ -590,6 +491,15 @@ class State:
             reader.foreign.clear()
         return values, foreign
 
+    def _is_own(self, name: str, described: str, programs: Programs, reader: Reader) -> bool:
+        """Return whether the attribute that was just read belongs to this version of the class."""
+        tracker = self.tracker
+        if name in tracker.first:
+            return name in tracker.used or not described
+        # A function that a command calls may create an attribute, which no program then names.
+        is_named = any(name in program.all_attributes for program in programs.by_id.values())
+        return not (described or is_named or reader.foreign) and tracker.may_be_state(name)
+
     def _without_lost_classes(self, name: str, value: Any, reader: Reader) -> Any:
         """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
         data, which is converted to the classes that the annotation names.
@@ -603,7 +513,7 @@ class State:
         warn_once(self._machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
         reader.foreign.clear()
         names = self._names_of_version_3
-        value = next(Reader(names, is_lenient=True, is_old=True).read(_encoded(value, names)))
+        value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
         return self._adapted(name, _PLAIN, value, [])
 
     def _adapted(self, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
@@ -612,7 +522,7 @@ class State:
             if not _is_function(found):
                 raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
         if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
-            value.default_factory, unknown = getattr(self._first_value(name), "default_factory", None), []
+            value.default_factory, unknown = getattr(self.tracker.first_value(name), "default_factory", None), []
         if name not in self._types or (not unknown and described in ("", attributes.describe(self._types[name]))):
             return value
         if not unknown and described != _PLAIN:
@@ -629,24 +539,15 @@ class State:
         versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
         state["versions"] = {key: item for key, item in mixed.items() if key not in versions}
         values = {name: self._converted(name, value) for name, value in state.items() if name in self._types}
-        known = {*self._first, *self._machine.raft_local, "versions", _SESSIONS}
+        known = {*self.tracker.used, *self._machine.raft_local, "versions", _SESSIONS}
         foreign = {name: (_PLAIN, value) for name, value in state.items() if name not in known}
         return {**values, _VERSIONS: versions, **({_SESSIONS: state[_SESSIONS]} if _SESSIONS in state else {})}, foreign
 
     def _converted(self, name: str, plain: Any) -> Any:
         try:
-            return like(convert(plain, self._types[name]), self._first_value(name))
+            return like(convert(plain, self._types[name]), self.tracker.first_value(name))
         except msgspec.ValidationError as error:
             raise msgspec.ValidationError(f"{name}: {error}; {_CHANGED_HINT}") from None
-
-    def _first_value(self, name: str) -> Any:
-        return next(Reader(self.prepare()).read(self._first[name] or ()), _ABSENT)
-
-
-def _encoded(value: object, names: Names) -> list[bytes]:
-    writer = Writer(names)
-    writer.write(value)
-    return writer.finish()
 
 
 def _is_function(found: Foreign) -> bool:
@@ -669,6 +570,6 @@ def detached(value: Any, machine: object) -> Any:
     except Exception:  # noqa: BLE001 (it is nested too deeply, or no data)
         try:
             names = Names(type(machine))
-            return next(Reader(names).read(_encoded(value, names)))
+            return next(Reader(names).read(encoded(value, names)))
         except Exception:  # noqa: BLE001 (it is no data)
             return value

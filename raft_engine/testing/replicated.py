@@ -12,6 +12,7 @@ from typing import Any, Final
 from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
 from raft_engine.recipes.codec import Request
+from raft_engine.recipes.replaying import MissingAttribute
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.values.exact import CannotKeep, Purpose, Writer
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
@@ -203,7 +204,10 @@ class _Run:
         with self._failing("the snapshot fails"):
             snapshot = None if replays else self.cluster.snapshot(node)
         with self._failing("the node does not start"):
-            self.cluster.restart(node, make, snapshot)
+            try:
+                self.cluster.restart(node, make, snapshot)
+            except MissingAttribute:  # the procedure for such a deploy includes a snapshot
+                self.cluster.restart(node, make, self.cluster.snapshot(node))
         _reorder_sets(self.cluster.nodes[node].raft_state.values().values())
 
     @contextlib.contextmanager

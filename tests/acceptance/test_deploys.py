@@ -24,6 +24,7 @@ from tests.ports import free_ports
 pytestmark = pytest.mark.full
 
 APP = theatre.__name__
+PREPARE = f"import raft_engine, {APP} as app; raft_engine.prepare_deploy(app.theatre, app.Theatre)"
 
 
 class Service:
@@ -98,8 +99,8 @@ def test_three_versions_and_a_rollback_under_load(make_cluster):
     cluster.init(cluster.members)
     service = Service(cluster)
 
-    def replace(node_id, version):
-        cluster[node_id].kill()
+    def replace(node_id, version, *, is_clean=False):
+        cluster[node_id].terminate() if is_clean else cluster[node_id].kill()
         service.until()
         launch(cluster[node_id], version)
         cluster[node_id].until_up()
@@ -117,11 +118,18 @@ def test_three_versions_and_a_rollback_under_load(make_cluster):
         for node_id in (2, 3):
             replace(node_id, 2)
         service.until("wheelchair")
+        connect(theatre.Theatre, cluster[1].url, timeout_s=DEADLINE_S).begin_fee()
+        service.until("fee")
 
-        service.deploy(1)  # the rollback, with data in the new field and the new attribute
+        service.deploy(1)  # the rollback, with data in the new field and the new attributes
+        environment = cluster.environment(VERSION="1", ENDPOINTS=cluster[1].url)
+        subprocess.run([sys.executable, "-c", PREPARE], cwd=ROOT, env=environment, check=True)
+        cluster.raftctl("verify", "digest")  # every member has applied that call
+        service.until(from_all=True)  # calls that were under way have ended
+        assert "equal on all 3 nodes" in cluster.raftctl("verify", "digest").stdout
         cluster.raftctl("snapshot", "--all")
         for node_id in (1, 2, 3):
-            replace(node_id, 1)
+            replace(node_id, 1, is_clean=node_id == 2)
         cluster.raftctl("snapshot", "--node", "2")
         assert "equal on all 3 nodes" in cluster.raftctl("verify", "digest").stdout
 
@@ -138,9 +146,11 @@ def test_three_versions_and_a_rollback_under_load(make_cluster):
     expected = {
         seat: ("wheelchair" in words, "VOUCHER" if "voucher" in words else "CARD") for seat, words in service.replies.items()
     }
+    with_fee = {seat for seat, words in service.replies.items() if "fee" in words}
     for node in cluster:
         client = connect(theatre.Theatre, node.url, timeout_s=DEADLINE_S)
         bookings, revenue = client.report()
         assert expected == {booking.seat: (booking.wheelchair, booking.paid.name) for booking in bookings}
-        assert (len(expected), 1000 * len(expected)) == (len(bookings), revenue)
+        assert (len(expected), 1000 * len(expected) + len(with_fee)) == (len(bookings), revenue)
+        assert with_fee <= {*client.all_receipts()} < expected.keys()
         assert {seat for seat, words in service.replies.items() if "note" in words} == client.all_notes().keys()

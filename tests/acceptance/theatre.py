@@ -1,7 +1,8 @@
 """The service of test_deploys.py: a replicated class in three versions, and its WSGI application.
 
 `VERSION` in the environment chooses the version. Version 2 has another first price, a new field, a
-new attribute and a new command. Version 3 renames the dataclass, and has a new member of the enum.
+new attribute and a new command. Its `pay` also fills a new attribute, and adds a fee once that is
+switched on. Version 3 renames the dataclass, and has a new member of the enum.
 """
 
 from __future__ import annotations
@@ -35,9 +36,13 @@ class Theatre(Shared):
         return booking
 
     @command
-    def pay(self, seat: str, payment: Payment) -> None:
+    def pay(self, seat: str, payment: Payment) -> bool:
+        """Return whether a fee was charged."""
         self.by_seat[seat].paid = payment
         self.revenue += self.price
+        if VERSION >= 2:
+            return self._after_payment(seat)
+        return False
 
     @query
     def report(self) -> tuple[list[_RECORD[0]], int]:
@@ -45,6 +50,21 @@ class Theatre(Shared):
 
     if VERSION >= 2:
         notes: dict[str, str]
+        receipts: list[str]
+        has_fee: bool
+
+        def _after_payment(self, seat):
+            self.receipts.append(seat)
+            self.revenue += self.has_fee
+            return self.has_fee
+
+        @command
+        def begin_fee(self) -> None:
+            self.has_fee = True
+
+        @query
+        def all_receipts(self) -> list[str]:
+            return self.receipts
 
         @command
         def note(self, seat: str, text: str) -> None:
@@ -71,10 +91,14 @@ def wsgi(environment, start_response):
             used.append(f"no-{feature}")
         return feature in used
 
+    def pay(payment):
+        if theatre.pay(seat, payment):
+            used.append("fee")
+
     if not tried("wheelchair", 2, lambda: theatre.book(_RECORD[0](seat, wheelchair=True))):
         assert _RECORD[0](seat) == theatre.book(_RECORD[0](seat))
-    if not tried("voucher", 3, lambda: theatre.pay(seat, Payment.VOUCHER)):
-        theatre.pay(seat, Payment.CARD)
+    if not tried("voucher", 3, lambda: pay(Payment.VOUCHER)):
+        pay(Payment.CARD)
     tried("note", 2, lambda: theatre.note(seat, "aisle"))
     start_response("200 OK", [])
     return [" ".join(used).encode()]

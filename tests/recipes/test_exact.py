@@ -222,7 +222,7 @@ def test_a_snapshot_that_cannot_be_read_back_yields_nothing():
 
 def test_a_later_version_is_refused():
     with pytest.raises(NewerFormat):
-        Box().restore([b"\xc1\x05"], at(1, 1))
+        Box().restore([b"\xc1\x06"], at(1, 1))
 
 
 def test_a_snapshot_cannot_name_a_class_that_the_application_does_not_use():

@@ -51,7 +51,7 @@ def test_every_allowed_change_survives_an_upgrade_and_a_rollback(seed):
     ("edits", "message"),
     [
         ([("self.price +", "self.price * 2 +")], "differ"),
-        ([("#attribute", "count: int"), ("#effect", "self.count += 1")], "book changes the attribute count"),
+        ([("#attribute", "count: int"), ("self._number += 1", "self.count += 1")], "book changes the attribute count"),
         ([("#field", "row: int")], "requires row"),
         ([("#field", "id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)")], "requires id"),
         ([("def pay(", "def pay_now(")], "has no command 'pay'"),
@@ -92,7 +92,7 @@ def test_a_call_waits_until_every_member_can_apply_it(row, call, message):
 @pytest.mark.parametrize(
     ("annotation", "effect", "twice"), [("int", "self.log += 1", 2), ("list[int]", "self.log.append(1)", [1, 1])]
 )
-def test_a_command_that_also_changes_a_new_attribute_waits_and_counts_only_calls_of_its_version(annotation, effect, twice):
+def test_a_command_that_also_changes_a_new_attribute_works_and_counts_only_calls_of_its_version(annotation, effect, twice):
     old, new = version(), version(("#attribute", f"log: {annotation}"), ("#effect", effect))
     cluster = MemoryCluster({1: old.Served, 2: old.Served})
 
@@ -103,8 +103,7 @@ def test_a_command_that_also_changes_a_new_attribute_waits_and_counts_only_calls
     for _ in range(2):  # node 1 replays the log, and node 2 restores snapshots
         cluster.restart(1, new.Served, None)
         for node in (1, 2):
-            with pytest.raises(NotYetSupported, match=r"book changes the attribute log.* yet on node 2"):
-                book(node)
+            book(node)
         cluster.restart(2, new.Served, cluster.snapshot(2))
         book(1)
         assert 1 == len(digests(cluster))
@@ -112,7 +111,7 @@ def test_a_command_that_also_changes_a_new_attribute_waits_and_counts_only_calls
         for node in (1, 2):
             cluster.restart(node, old.Served, cluster.snapshot(node))
         book(1)
-    assert twice == log
+    assert (twice, 9) == (log, len(cluster.nodes[1].visits))
 
 
 def test_a_command_that_only_reads_a_new_attribute_sees_its_first_value_until_every_member_has_it():

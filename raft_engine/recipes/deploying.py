@@ -1,0 +1,39 @@
+"""Tells a cluster which version of its class comes next."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from raft_engine.recipes.announcing import EXPECTATION
+from raft_engine.recipes.calls import Command
+from raft_engine.recipes.replicated import Replicated
+from raft_engine.recipes.state import TRACKED
+
+
+def _expect(_machine: Replicated, program: bytes | None) -> None:
+    """Give the call its signature. A command of the class itself would change every program's id."""
+
+
+_EXPECT: Final[Command[..., None]] = Command(_expect, recipes_since=TRACKED)
+_EXPECT.name = EXPECTATION
+
+
+def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) -> Any:
+    """Make the cluster write only entries that another version of the class can apply.
+
+    Call this before you roll back, or remove an attribute that commands change. The cluster then
+    behaves as if one member ran `version` already, until the members' versions change.
+
+    Args:
+        app: The object of a member, or one that `connect` has returned.
+        version: The class that you will deploy, or a function that returns a new object of it.
+            None cancels an earlier call.
+
+    Returns:
+        None. With asyncio, await it.
+
+    Raises:
+        NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
+    """
+    return app.raft_send(_EXPECT, None if version is None else version().raft_state.full_program.encoded)

@@ -1,0 +1,69 @@
+"""Decides how a node applies an entry that another version of the class may have acknowledged.
+
+The node stops only if the recorded programs show that it would drop an effect. Other differences
+cause a warning, because a rule that stopped one node for changed code would stop them all.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+
+from raft_engine.recipes.calls import OTHER_VERSION, UnknownCall
+from raft_engine.recipes.codec import ExactCall, Neutral
+from raft_engine.recipes.state import TRACKED, State
+
+logger = logging.getLogger("raft_engine.recipes")
+
+
+class MissingAttribute(UnknownCall):
+    """An entry may change an attribute that this version of the class lacks."""
+
+
+class Replay:
+    """Checks the entries of one node."""
+
+    def __init__(self, state: State, local: Collection[str]) -> None:
+        self._state, self._local = state, local
+        self._warned: set[str] = set()
+
+    def set_aside_for(self, call: ExactCall, index: int) -> Collection[str]:
+        """Return the attributes that some member lacked when the entry was written.
+
+        Raises:
+            UnknownCall: This version of the class cannot apply the whole entry.
+        """
+        state, own = self._state, self._state.program
+        if call.name in own.changes and state.code and (others := {*state.programs.code.values()} - {state.code}):
+            self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(others)}")
+        if call.program == own.id:
+            return call.without
+        if problem := Neutral(call, state).problem(own, is_command=True):
+            raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
+        writer = state.programs.by_id.get(call.program, own)
+        lacking = writer.missing_in(own).difference(call.without, self._local)
+        if lacking and call.name in writer.changes:
+            # An attribute of `held` is stored only if commands use it, and any command may do so.
+            lost = lacking & {
+                *writer.changes[call.name],
+                *(name for name in writer.held or () if name in state.foreign_names),
+            }
+            if lost and state.version >= TRACKED:
+                raise MissingAttribute(
+                    f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
+                    "a deploy without that attribute needs prepare_deploy() and then a snapshot on every node; "
+                    f"{OTHER_VERSION}"
+                )
+            self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
+        return own.missing_in(writer).union(own.all_attributes.intersection(call.without))
+
+    def _warn(self, call: ExactCall, index: int, difference: str) -> None:
+        if difference not in self._warned:
+            self._warned.add(difference)
+            logger.warning(
+                "entry %d (%s) is applied although %s; if the versions of a command differ in their effect, "
+                "acknowledged data changes, so test them with check_upgrade",
+                index,
+                call.name,
+                difference,
+            )

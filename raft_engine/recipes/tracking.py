@@ -1,0 +1,225 @@
+"""Keeps the first values of an object's attributes, and observes which attributes its commands use.
+
+An undeclared attribute is state once a command has assigned it or taken its mutable value, through
+whichever function. So a cache that only queries fill, or a name that commands only read, stays out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from threading import get_ident
+from types import FunctionType
+from typing import Any, Final
+
+from raft_engine.recipes import attributes
+from raft_engine.recipes.values.exact import CannotKeep, Reader, Writer
+from raft_engine.recipes.values.kinds import SCALARS
+from raft_engine.recipes.values.names import Names
+
+ABSENT: Final = object()
+
+logger = logging.getLogger("raft_engine.recipes")
+
+
+class Tracker:
+    """The attributes of one object whose `__init__` has run.
+
+    Attributes:
+        first: The encoded first value of each attribute that can be stored. An empty list means
+            that the attribute did not exist.
+        used: The attributes that are state: the declared ones, and those that commands use.
+        factories: The factories of the first values that are a `defaultdict`.
+    """
+
+    def __init__(self, machine: Any, declared: Collection[str], names: Names) -> None:
+        """Record the first values.
+
+        Raises:
+            TypeError: A first value cannot be kept.
+        """
+        self._machine, self._declared, self.names = machine, declared, names
+        self._vars = vars(machine)
+        self.first: dict[str, list[bytes]] = {}
+        self.factories: dict[str, FunctionType] = {}
+        self._unstorable: dict[str, Exception] = {}
+        self._warned: set[str] = set()
+        self._aside: Collection[str] = ()
+        self._kept: dict[str, Any] = {}
+        """The real values of the attributes that are set aside for the current command."""
+        self._exposed: dict[str, list[bytes] | Exception] = {}
+        """The encoded values of the unused attributes when the current command took `vars(self)`."""
+        uses = attributes.used_by_commands(type(machine))
+        undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
+        self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
+        self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
+        self._not_of_commands = self._vars.keys() - undeclared
+        """The attributes that the engine or the process assigns, perhaps while a command runs."""
+        for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
+            self._record_first(name)
+        if watched := self._mutable - self.used:
+            _watched_names(machine.__class__).update(watched)
+
+    def may_be_state(self, name: str) -> bool:
+        """Return whether this name is undeclared, and commands may keep data under it."""
+        machine = self._machine
+        is_other = name in self._declared or name.startswith("__") or not attributes.may_be_state(type(machine), name)
+        return not (is_other or name == "_abc_impl" or self._value(name) is machine.raft_versions)
+
+    def _record_first(self, name: str) -> None:
+        value = self._value(name)
+        if issubclass(type(value), defaultdict) and isinstance(value.default_factory, FunctionType):
+            self.names.add_function(name, value.default_factory)
+            self.factories[name] = value.default_factory
+        first = self._encoded(name)
+        if isinstance(first, list):
+            self.first[name] = first
+        elif name in self._declared:
+            raise TypeError(f"{type(self._machine).__name__}.{name}: {first}; {attributes.LOCAL_HINT}")
+        else:
+            self._unstorable[name] = first
+            if name in self.used:
+                self._leave_out(name, first)
+
+    def _value(self, name: str) -> Any:
+        """Return the value of an attribute, without counting that as a use."""
+        try:
+            return object.__getattribute__(self._machine, name)
+        except AttributeError:
+            return ABSENT
+
+    def _encoded(self, name: str) -> list[bytes] | Exception:
+        value = self._value(name)
+        try:
+            return [] if value is ABSENT else encoded(value, self.names)
+        except (CannotKeep, RuntimeError) as error:  # the value is a callback, or another thread is changing it
+            return error
+
+    def first_value(self, name: str) -> Any:
+        return next(Reader(self.names).read(self.first.get(name, ())), ABSENT)
+
+    def is_untouched(self, name: str) -> bool:
+        return bool(self.first.get(name)) and self._encoded(name) == self.first[name]
+
+    def assign(self, values: dict[str, Any]) -> None:
+        self.used.update(values)
+        for name, value in values.items():
+            if value is ABSENT:
+                self._vars.pop(name, None)
+            else:
+                setattr(self._machine, name, value)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def undeclared(self, settled: Collection[str]) -> dict[str, Any]:
+        """Return the undeclared attributes that commands use, if they have changed or their first
+        value is `settled`.
+        """
+        changed = {}
+        for name in sorted(self.used.difference(self._declared)):
+            now = self._unstorable.get(name) or self._encoded(name)
+            if isinstance(now, Exception):
+                self._leave_out(name, now)
+            elif now and (now != self.first.get(name) or name in settled):
+                changed[name] = self._value(name)
+        return changed
+
+    def _leave_out(self, name: str, error: Exception) -> None:
+        """Warn that an undeclared attribute cannot be stored.
+
+        Raises:
+            CannotKeep: The attribute holds data, so a node that restarts would differ from the
+                others.
+        """
+        owner = type(self._machine).__name__
+        if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
+            raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
+        if name not in self._warned:
+            self._warned.add(name)
+            logger.warning("%s.%s is left out of snapshots: %s; %s", owner, name, error, attributes.LOCAL_HINT)
+
+    def completed(self, values: dict[str, Any]) -> dict[str, Any]:
+        """Add first values to those of a snapshot, for the attributes that it lacks."""
+        missing = self.used - values.keys() - self._unstorable.keys()
+        return values | {
+            name: self.first_value(name) for name in missing if name in self._declared or self._has_changed(name)
+        }
+
+    def _has_changed(self, name: str) -> bool:
+        now = self._encoded(name)
+        return now != self.first.get(name) if isinstance(now, list) else attributes.holds_data(getattr(now, "value", None))
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def command(self, aside: Collection[str]) -> Iterator[None]:
+        """Observe one command.
+
+        Args:
+            aside: The attributes that some member lacks. The command sees their first values, and
+                its changes to them are undone. Otherwise their values would depend on the moment
+                at which each node was upgraded.
+        """
+        self._aside = aside
+        for name in self.used.intersection(aside):
+            self._use(name)
+        before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_of_commands}
+        try:
+            yield
+        finally:
+            for name in self._vars.keys() - self._not_of_commands - self.used:  # assigned without `__setattr__`
+                is_assigned = self._vars.get(name) is not before.get(name, ABSENT) and name not in self._not_of_commands
+                if (is_assigned or self._has_changed_in_place(name)) and self.may_be_state(name):
+                    self.used.add(name)
+                    if name in aside:
+                        self._kept[name] = self.first_value(name)
+            self.assign(self._kept)
+            self._aside, self._kept, self._exposed = (), {}, {}
+
+    def _has_changed_in_place(self, name: str) -> bool:
+        return isinstance(self._exposed.get(name), list) and self._exposed[name] != self._encoded(name)
+
+    def _use(self, name: str) -> None:
+        self.used.add(name)
+        if name in self._aside and name not in self._unstorable:
+            self._kept[name] = self._value(name)
+            self.assign({name: self.first_value(name)})
+
+    def note_assignment(self, name: str) -> None:
+        """Note that any thread is about to assign an attribute that is not in `used`."""
+        if self._machine.applying_thread != get_ident():
+            self._not_of_commands.add(name)
+        elif self.may_be_state(name):
+            self._use(name)
+
+    def note_read(self, name: str) -> None:
+        """Note that a command is about to read an attribute."""
+        if name == "__dict__":
+            self._exposed = self._exposed or {other: self._encoded(other) for other in self._mutable - self.used}
+        elif name in self._mutable and name not in self.used:
+            self._use(name)
+
+
+@functools.cache
+def _watched_names(cls: Any) -> set[str]:
+    """Make a class report reads of the names in the returned set. That slows down every read of an
+    attribute, so only a class with undeclared mutable values gets this hook.
+    """
+    names, get = {"__dict__"}, cls.__getattribute__
+
+    def watching(machine: Any, name: str) -> Any:
+        if name in names and (tracker := get(machine, "_raft_tracker")) and machine.applying_thread == get_ident():
+            tracker.note_read(name)
+        return get(machine, name)
+
+    cls.__getattribute__ = watching
+    return names
+
+
+def encoded(value: object, names: Names) -> list[bytes]:
+    writer = Writer(names)
+    writer.write(value)
+    return writer.finish()

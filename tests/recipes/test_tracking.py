@@ -1,0 +1,100 @@
+"""Snapshots have the undeclared attributes that commands change, and no others: recipes/tracking.py."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import threading
+
+import pytest
+
+from raft_engine import Replicated, command, query
+from raft_engine.testing.memory_cluster import MemoryCluster
+from tests.core.builder import at
+
+
+def cluster_with(function, **members):
+    """Return a class whose command calls `function`, and a cluster of it."""
+
+    class App(Replicated):
+        _in_class = 0
+
+        def __init__(self):
+            super().__init__()
+            self._count, self._items, self._cache, self.name = 0, [], {}, "any"
+            self._ids, self._guard = itertools.count(), threading.Lock()
+
+        @command
+        def run(self):
+            return function(self)
+
+        @query
+        def fill(self):
+            self._cache["a"] = self._latest = vars(self)["_other"] = 1
+
+        @functools.cached_property
+        def constant(self):
+            return 1
+
+    cls = type("App", (App,), members)
+    return cls, MemoryCluster({1: cls})
+
+
+def counting(name, assign):
+    return lambda app: assign(app, name, getattr(app, name, 0) + 1) or getattr(app, name)
+
+
+ASSIGNMENTS = [setattr, object.__setattr__, lambda app, name, value: vars(app).update({name: value})]
+
+
+@pytest.mark.parametrize(
+    "count",
+    [
+        *(counting(name, assign) for name in ("_count", "_in_class", "_created") for assign in ASSIGNMENTS),
+        lambda app: app._items.append(1) or len(app._items),
+        lambda app: vars(app)["_items"].append(1) or len(vars(app)["_items"]),
+    ],
+)
+def test_a_change_through_a_function_survives_restarts(count):
+    cls, cluster = cluster_with(count)
+    _, empty = cluster.snapshot(1)
+    for expected in (1, 2, 3):
+        assert expected == cluster.client(cls).run()
+        for _ in range(2):
+            cluster.restart(1, cls, cluster.snapshot(1))
+    cluster.nodes[1].restore(empty, at(1, 2))
+    assert 1 == cluster.client(cls).run()
+
+
+def test_what_only_queries_and_other_threads_change_stays_out(caplog):
+    def read(app):
+        thread = threading.Thread(target=setattr, args=(app, "name", "first"))
+        thread.start()
+        thread.join()
+        return app.name, app.constant
+
+    cls, cluster = cluster_with(read)
+    for _ in range(2):
+        cluster.client(cls).run()
+        cluster.client(cls).fill()
+    assert (["now_ms"], "") == ([*cluster.nodes[1].raft_state.values()], caplog.text)
+
+
+def test_a_local_attribute_stays_out():
+    cls, cluster = cluster_with(counting("_count", setattr), raft_local=("_count",))
+    cluster.client(cls).run()
+    assert 0 == cluster.restarted(cls, cluster.snapshot(1))._count
+
+
+def test_data_that_cannot_be_stored_fails_the_snapshot_and_not_the_command():
+    cls, cluster = cluster_with(lambda app: next(app._ids))
+    assert 0 == cluster.client(cls).run()
+    with pytest.raises(TypeError, match=r"App\._ids"):
+        cluster.snapshot(1)
+
+
+def test_a_lock_is_left_out_with_a_warning(caplog):
+    cls, cluster = cluster_with(lambda app: app._guard.locked())
+    cluster.client(cls).run()
+    cluster.restart(1, cls, cluster.snapshot(1))
+    assert (False, True) == (cluster.client(cls).run(), "App._guard" in caplog.text)
