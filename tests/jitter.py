@@ -11,7 +11,6 @@ import asyncio
 import os
 import selectors
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from random import Random
 from time import sleep
 
@@ -49,13 +48,13 @@ def pytest_runtest_protocol(item: pytest.Item):
     if (seed := item.config.option.jitter) is None:
         return (yield)
     random = Random(f"{seed} {item.nodeid}")
-    in_pool, submit = _Delay(random), ThreadPoolExecutor.submit
+    in_pool, submit = _Delay(random), asyncio.BaseEventLoop.run_in_executor
 
-    def submit_late(pool, function, /, *arguments, **options):
-        return submit(pool, in_pool.before(function), *arguments, **options)
+    def submit_late(loop, pool, function, *arguments):
+        return submit(loop, pool, in_pool.before(function), *arguments)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ThreadPoolExecutor, "submit", submit_late)
+        patch.setattr(asyncio.BaseEventLoop, "run_in_executor", submit_late)
         for owner, name in (
             (threading.Thread, "run"),
             (asyncio.BaseEventLoop, "call_soon_threadsafe"),

@@ -20,6 +20,7 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.common.pacer import Pacer
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
@@ -221,9 +222,7 @@ class BackupMaker:
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
         while True:
-            view, left_out = await asyncio.to_thread(
-                store.intact_view if skip_damaged else lambda: (store.present_view(), None)
-            )
+            view, left_out = await in_thread(store.intact_view if skip_damaged else lambda: (store.present_view(), None))
             membership = await membership_after(view.last_applied)
             if skip_damaged or membership.log_id.index <= view.last_applied.index:
                 break
@@ -256,10 +255,10 @@ class BackupMaker:
         )
 
     async def _opened(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
-        backup = await _in_thread(work, abandoned)
+        backup = await _make_in_thread(work, abandoned)
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
         if self._over.is_set():
-            await asyncio.to_thread(backup.close)
+            await in_thread(backup.close)
             raise Stopped("the engine has stopped, so the backup was abandoned")
         return backup
 
@@ -298,11 +297,11 @@ def kind_of(state_machine: StateMachine) -> str:
     return str(getattr(found, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
 
 
-async def _in_thread(work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
+async def _make_in_thread(work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
     """Return the result of `work`. If the caller is cancelled, set `abandoned` and close the
     result.
     """
-    making = asyncio.ensure_future(asyncio.to_thread(work))
+    making = asyncio.ensure_future(in_thread(work))
     try:
         return await asyncio.shield(making)
     except asyncio.CancelledError:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raft_engine.api.backup import BackupMaker, ClusterNames
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
@@ -49,10 +50,10 @@ class RunningEngine:
             await self.transport.close()
         except (RaftError, OSError) as error:
             logger.warning("closing the transport: %s", error)
-        await asyncio.to_thread(self.backups.close)
-        await asyncio.to_thread(self.loop.close)
+        await in_thread(self.backups.close)
+        await in_thread(self.loop.close)
         for close in self.owned:
             try:
-                await asyncio.to_thread(close)
+                await in_thread(close)
             except (RaftError, OSError) as error:
                 logger.warning("the engine's resources could not be closed: %s", error)

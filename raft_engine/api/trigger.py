@@ -7,13 +7,13 @@ Source: openraft `raft/trigger.rs`.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from typing import cast
 
 from msgspec.structs import replace
 
+from raft_engine.common.threads import in_thread
 from raft_engine.core.events import (
     AllowNextRevertRequested,
     ElectRequested,
@@ -127,7 +127,7 @@ class Trigger:
         )
         if isinstance(log, SegmentLog):
             left_s = min(until - time.monotonic(), WAIT_S)
-            freed = await asyncio.to_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
+            freed = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
             freed += log.removed_bytes - before
             if outcome.observed:
                 return replace(

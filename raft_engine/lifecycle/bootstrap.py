@@ -22,6 +22,7 @@ from dataclasses import dataclass
 import msgspec
 
 from raft_engine.common.start_position import CLUSTER_ID_BYTES
+from raft_engine.common.threads import in_thread
 from raft_engine.common.wording import listed
 from raft_engine.core.quorum import majority
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
@@ -176,9 +177,7 @@ async def initialise(
         raise NotAllowed(f"{names(elsewhere)} already in a started cluster")
     if silent := _refusals(replies):
         raise InitializeError("member_unreachable", _each(silent), "start the node or correct its raft address")
-    if all(reply.state is BootstrapState.BLANK for reply in known.values()) and (
-        where := await asyncio.to_thread(data_elsewhere)
-    ):
+    if all(reply.state is BootstrapState.BLANK for reply in known.values()) and (where := await in_thread(data_elsewhere)):
         raise NotAllowed(where, ELSEWHERE_HINT)
     cluster_id, membership = _decide(known, members)
     await _prepare_all(cluster, cluster_id, membership, known, ask)

@@ -30,6 +30,7 @@ from typing import Final
 from raft_engine.api.raft import Raft
 from raft_engine.common.deployment import here
 from raft_engine.common.tasks import wait_set
+from raft_engine.common.threads import in_thread
 from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
@@ -144,7 +145,7 @@ class CopiedDirectory:
         raft.exclude(why)
         logger.critical("this node is excluded permanently: %s", why)
         try:
-            await asyncio.to_thread(self._data_dir.fence, why, superseded_by)
+            await in_thread(self._data_dir.fence, why, superseded_by)
         except RaftError as error:
             raft.fail(error)
 
@@ -162,7 +163,7 @@ class CopiedDirectory:
             if verdict.hard_state is not None and is_running():
                 logger.warning("%s; the other voters have confirmed the copy", self.excluded)
                 await raft.confirm_copy(verdict.hard_state)
-                await asyncio.to_thread(self._data_dir.confirm_copy)
+                await in_thread(self._data_dir.confirm_copy)
                 return
             if verdict.waits_for != self._waits_for and waited_s > ASK_AGAIN_S:
                 self._waits_for = verdict.waits_for

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from raft_engine.common.threads import in_thread
 from raft_engine.core.copy_confirmation import judge, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
@@ -71,8 +72,8 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         StorageFailed: The disk failed.
         OSError: A system call failed.
     """
-    newest, last = await asyncio.to_thread(_end_of_log, path, identity)
-    moved = await asyncio.to_thread(read_moved, path, Files())
+    newest, last = await in_thread(_end_of_log, path, identity)
+    moved = await in_thread(read_moved, path, Files())
     me = PeerId(identity.node_id, identity.incarnation)
     addresses = {known.node_id: known.address for known in identity.known if known.address}
     addresses |= _addresses(newest) | {node_id: address.raft for node_id, address in moved.items()}
@@ -103,7 +104,7 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         silent=tuple(sorted(peer.node_id for peer in voters_to_ask(me, (newest, newest), answers) - answers.keys())),
         runs_at=addresses[me.node_id] if other is not None and other.node_id == me.node_id else "",
         outdated=verdict.outdated if verdict is not None else "",
-        beside=tuple(await asyncio.to_thread(_beside, path, identity)),
+        beside=tuple(await in_thread(_beside, path, identity)),
         knows_members=not newest.membership.is_empty,
     )
 

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.transport.rollback_detection import Boots
@@ -58,7 +59,7 @@ class KnownStarts:
         while stored != (now := (self.boots.known, dict(self.boots.addresses), self.boots.took_part)):
             stored = now
             try:
-                await asyncio.to_thread(self._data_dir.keep_known_boots, *now)
+                await in_thread(self._data_dir.keep_known_boots, *now)
             except RaftError as error:
                 logger.warning("the record of the peers' restarts could not be saved: %s", error)
                 return

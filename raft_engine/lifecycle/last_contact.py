@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
@@ -39,7 +40,7 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
             try:
                 contact = await _contact(raft, data_dir, ask)
                 if contact is not None:
-                    await asyncio.to_thread(save_contact, data_dir.path, contact, Files())
+                    await in_thread(save_contact, data_dir.path, contact, Files())
             except (RaftError, OSError) as error:
                 logger.debug("the time of the last contact with the cluster could not be saved: %s", error)
     finally:

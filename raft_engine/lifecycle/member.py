@@ -22,6 +22,7 @@ import msgspec
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
 from raft_engine.common.tasks import Tasks
+from raft_engine.common.threads import in_thread
 from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, WouldLose
@@ -248,8 +249,8 @@ class Member:
             NewerFormat: A later version wrote the data.
             StorageFailed: The disk failed.
         """
-        await asyncio.to_thread(self.data_dir.check_vote)
-        stored = await asyncio.to_thread(self.data_dir.stored_hard_state)
+        await in_thread(self.data_dir.check_vote)
+        stored = await in_thread(self.data_dir.stored_hard_state)
         self.last_metrics = RaftMetrics(
             self.me, ServerState.SHUTDOWN, stored.vote.term, stored.vote, recovery=stored.recovery
         )
@@ -293,8 +294,8 @@ class Member:
         """
         async with self._lock:
             await self._keep_stopped()
-            await asyncio.to_thread(self.data_dir.check_barrier, recover_until)
-            retired_to = await asyncio.to_thread(self.data_dir.wipe, recover_until, reason)
+            await in_thread(self.data_dir.check_barrier, recover_until)
+            retired_to = await in_thread(self.data_dir.wipe, recover_until, reason)
             self._cannot_start = ()
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(
@@ -318,7 +319,7 @@ class Member:
         """
         async with self._lock:
             await self._keep_stopped()
-            aside = await asyncio.to_thread(self.data_dir.restore_retired, retired)
+            aside = await in_thread(self.data_dir.restore_retired, retired)
             self._cannot_start = ()
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
@@ -329,7 +330,7 @@ class Member:
         if self.raft is not None:
             raise WouldLose("the engine has started again", path=str(self.data_dir.path), hint="stop the engine first")
         self._end_retries()
-        await asyncio.to_thread(self.data_dir.check_in_place)
+        await in_thread(self.data_dir.check_in_place)
 
     async def retire(self) -> str:
         """Set all data aside, and start as an empty node with a new incarnation that only this
@@ -356,7 +357,7 @@ class Member:
         async with self._lock:
             await self._stop("the data of this node is being replaced")
             try:
-                await asyncio.to_thread(self.data_dir.start_anew, replace)
+                await in_thread(self.data_dir.start_anew, replace)
                 self._boots.refused_by.clear()  # those peers refused the old incarnation
                 self._boots.displaced_by.clear()
             finally:
@@ -367,7 +368,7 @@ class Member:
         """Return the entry that the node has to recover up to, which is the latest barrier of all
         wipes.
         """
-        return (await asyncio.to_thread(self.data_dir.stored_hard_state)).recovery
+        return (await in_thread(self.data_dir.stored_hard_state)).recovery
 
     async def close(self) -> None:
         """Stop everything and release the directory."""
@@ -379,7 +380,7 @@ class Member:
             await self._stop("the node was shut down")
             await self._stopped.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await asyncio.to_thread(self.close_directory)
+        await in_thread(self.close_directory)
 
     def close_directory(self) -> None:
         """Release the directory. After a run without errors it is marked as cleanly closed, and may
@@ -419,12 +420,12 @@ class Member:
 
     async def _start_engine(self) -> None:
         if not self._is_boot_named:
-            await asyncio.to_thread(self.data_dir.name_boot, secrets.token_hex(8))
+            await in_thread(self.data_dir.name_boot, secrets.token_hex(8))
             self._is_boot_named = True
         is_empty = self.bootstrap_state is BootstrapState.BLANK and not bootstrap.waits_to_join(self.identity)
-        self._data_elsewhere = await asyncio.to_thread(self.first.data_elsewhere, is_member=True) if is_empty else ""
-        await asyncio.to_thread(self._open_stores)
-        moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
+        self._data_elsewhere = await in_thread(self.first.data_elsewhere, is_member=True) if is_empty else ""
+        await in_thread(self._open_stores)
+        moved = await in_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
         transport = TcpTransport(
             self.identity.cluster,
@@ -457,7 +458,7 @@ class Member:
                 names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
             )
         except BaseException:
-            await asyncio.to_thread(self._close_stores)
+            await in_thread(self._close_stores)
             raise
         raft.owns(self._close_stores)
         self.raft, self._connected_peers = raft, transport.connected_peers
@@ -479,7 +480,7 @@ class Member:
         with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
             await write_down(raft, moved)
             self._moved.clear()  # a later move is recorded only in the configuration
-            await asyncio.to_thread(write_moved, self.data_dir.path, {}, Files())
+            await in_thread(write_moved, self.data_dir.path, {}, Files())
 
     def _other_voters(self) -> dict[PeerId, str]:
         """Return the raft addresses of the other voters in the newest stored configuration."""
@@ -535,7 +536,7 @@ class Member:
         over = asyncio.create_task(raft.wait_over())
         try:
             while not (await asyncio.wait([over], timeout=DIRECTORY_LOOK_S))[0]:
-                await asyncio.to_thread(self.data_dir.check_in_place)
+                await in_thread(self.data_dir.check_in_place)
         except RaftError as error:
             raft.fail(error)
         finally:
@@ -635,7 +636,7 @@ class Member:
                 if cluster_id and seen.membership.membership.is_member(self.me):
                     async with self._lock:
                         joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
-                        await asyncio.to_thread(self.data_dir.save_identity, joined)
+                        await in_thread(self.data_dir.save_identity, joined)
                     self._replaced.store()
                     return
                 await raft.wait_change(version, LATER_S)

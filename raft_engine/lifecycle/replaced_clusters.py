@@ -7,11 +7,11 @@ Source: docs/disaster.md.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.transport.replaced_cluster import Succession
@@ -60,6 +60,6 @@ class ReplacedClusters:
 
     async def _save(self, replaced: Replaced) -> None:
         try:
-            await asyncio.to_thread(self._data_dir.keep_replaced, replaced)
+            await in_thread(self._data_dir.keep_replaced, replaced)
         except RaftError as error:
             logger.warning("the list of clusters that this one replaced could not be saved: %s", error)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from raft_engine.common.deployment import command_line
 from raft_engine.common.start_position import cluster_id_of
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import NotAllowed
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, opened
@@ -75,7 +76,7 @@ class UploadedBackup:
                 anew = command_line("raft-engine new-cluster --config node.toml --from FILE")
                 hint = f"stop the node; {anew} (or new_cluster()) keeps its old data"
                 raise NotAllowed(f"node {identity.node_id} belongs to a cluster", hint)
-            await asyncio.to_thread(self._keep, part)
+            await in_thread(self._keep, part)
             if self._received < part.size_bytes:
                 return Received(self._received, "")
             await self._member.replace_data(lambda: self._begin(cluster_id))

@@ -15,6 +15,7 @@ from typing import Final
 
 from raft_engine.api.backup import PIECE_BYTES, Backup
 from raft_engine.api.backup_stream import PART_BYTES, BackupStream
+from raft_engine.common.threads import in_thread
 from raft_engine.management.problems import ProblemError
 
 KEPT_S: Final = 600.0
@@ -74,7 +75,7 @@ class KeptBackup:
             StorageError: The backup was deleted meanwhile.
         """
         with self._in_use():
-            return await asyncio.to_thread(self._making.result().read, wanted.start, min(len(wanted), PART_BYTES))
+            return await in_thread(self._making.result().read, wanted.start, min(len(wanted), PART_BYTES))
 
     async def read(self, wanted: range, begun: bytes = b"") -> AsyncIterator[bytes]:
         """Yield a range in pieces, with the same errors as `part`. `begun` is the result of `part`
@@ -100,7 +101,7 @@ class KeptBackup:
         self._making.cancel()
         await asyncio.wait((self._making,))
         if not self.is_over:
-            await asyncio.to_thread(self._making.result().close)
+            await in_thread(self._making.result().close)
 
     def _touch(self) -> None:
         self._used_at = asyncio.get_running_loop().time()

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
 from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.store import KeyValueStore
@@ -37,7 +38,7 @@ class Counts(NamedTuple):
 
 async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
     """Return the result of `read`, which lists or counts keys."""
-    return await asyncio.to_thread(read) if store.is_on_disk else read()
+    return await in_thread(read) if store.is_on_disk else read()
 
 
 class CountsReader:
@@ -54,7 +55,7 @@ class CountsReader:
         loop = asyncio.get_running_loop()
 
         async def refresh() -> None:
-            free_bytes = await asyncio.to_thread(self._free_bytes)
+            free_bytes = await in_thread(self._free_bytes)
             self.last = await ask(store, lambda: _count(store, cluster_id, free_bytes))
 
         if self._reading is not None and not self._reading.done():  # that read may miss the caller's last write
@@ -120,4 +121,4 @@ async def fetch(store: KeyValueStore, key: bytes) -> None:
     """Load an item into memory for the next `store.get`, if that call might otherwise wait for a disk."""
     if store.is_slow and not store.is_cached(key):
         with contextlib.suppress(Exception):  # the next read reports the error
-            await asyncio.to_thread(store.get, key)
+            await in_thread(store.get, key)

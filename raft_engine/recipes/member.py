@@ -13,6 +13,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
 from raft_engine.api.pending_write import missing_quorum
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import SessionExpired
 from raft_engine.management.problems import ProblemError
 from raft_engine.recipes import once
@@ -69,7 +70,7 @@ async def _decoding(data: bytes, work: Callable[[], T]) -> T:
     """Return the result of work that decodes `data`. Large data is decoded in a thread, so that
     heartbeats continue.
     """
-    return await asyncio.to_thread(work) if len(data) > LARGE_BYTES else work()
+    return await in_thread(work) if len(data) > LARGE_BYTES else work()
 
 
 async def _finished(request: Request, outcome: Reply | Failure) -> Any:

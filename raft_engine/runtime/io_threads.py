@@ -1,96 +1,21 @@
-"""Threads for slow work: reading old log entries, writing and reading snapshots.
-
-The standard library shuts down its worker threads when a program's main thread ends, even if other
-threads still run. The threads of this module continue in that case. See
-`concurrent.futures.thread`.
-"""
+"""Threads for slow work: reading old log entries, writing and reading snapshots."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
-from queue import Empty, SimpleQueue
-from threading import Lock, Semaphore, Thread
-from typing import Any, ParamSpec, TypeVar
+from concurrent.futures import Future
+from typing import TypeVar
 
+from raft_engine.common.threads import Workers
 from raft_engine.storage.interface import NeedsThread
 
 T = TypeVar("T")
-P = ParamSpec("P")
 
 THREADS = 4
 """One thread may build a snapshot and a second thread may restore a snapshot. That always leaves a
 third thread to read entries for a follower.
 """
-
-
-class Workers(ThreadPoolExecutor):
-    """An executor that works until `shutdown`, or until the process ends."""
-
-    def __init__(self, count: int, name: str) -> None:
-        """Prepare for at most `count` threads, which are started when they are needed."""
-        super().__init__(count, thread_name_prefix=name)
-        self._count = count
-        self._name = name
-        self._jobs: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
-        self._idle = Semaphore(0)
-        self._started: list[Thread] = []
-        self._gate = Lock()
-        self._is_over = False
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        future: Future[T] = Future()
-        with self._gate:
-            if self._is_over:
-                raise RuntimeError("the I/O threads were shut down")
-            if not self._idle.acquire(blocking=False) and len(self._started) < self._count:
-                thread = Thread(target=self._work, name=f"{self._name}-{len(self._started)}", daemon=True)
-                thread.start()  # fails at a limit on memory or tasks, which must leave no trace
-                self._started.append(thread)
-            self._jobs.put((future, lambda: fn(*args, **kwargs)))
-        return future
-
-    def call(self, function: Callable[[], T]) -> asyncio.Future[T]:
-        """Submit a call for the running event loop, which need not await the result."""
-        future = asyncio.wrap_future(self.submit(function))
-        future.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return future
-
-    def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            future, run = job
-            if future.set_running_or_notify_cancel():
-                try:
-                    result = run()
-                except BaseException as error:  # noqa: BLE001 (reported by the future)
-                    future.set_exception(error)
-                else:
-                    future.set_result(result)
-                    del result
-            del future, run, job  # an idle thread keeps nothing alive
-            self._idle.release()
-
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """End the threads after all submitted work is done, unless that work is cancelled."""
-        with self._gate:
-            if not self._is_over:
-                self._is_over = True
-                if cancel_futures:
-                    self._cancel_all()
-                for _ in self._started:
-                    self._jobs.put(None)
-        if wait:
-            for thread in self._started:
-                thread.join()
-
-    def _cancel_all(self) -> None:
-        try:
-            while (job := self._jobs.get_nowait()) is not None:
-                job[0].cancel()
-                job[0].set_running_or_notify_cancel()
-        except Empty:
-            return
 
 
 class IoThreads:
@@ -148,11 +73,3 @@ def off_the_loop(call: Callable[[], T]) -> T:
     except NeedsThread:
         with Workers(1, "raft-view") as workers:
             return workers.submit(call).result()
-
-
-def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
-    """Start a call that may never return, in a thread that nothing else needs or waits for."""
-    workers = Workers(1, name)
-    future = workers.call(function)
-    workers.shutdown(wait=False)
-    return future

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.common.threads import Workers, in_daemon_thread
 from raft_engine.errors import ConfigError
-from raft_engine.runtime.io_threads import Workers, in_daemon_thread
 
 T = TypeVar("T")
 

@@ -21,6 +21,7 @@ import msgspec
 
 from raft_engine import __version__, is_compiled
 from raft_engine.api.raft import Raft
+from raft_engine.common.threads import in_daemon_thread, in_thread, release_threads
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.member import Member
@@ -29,7 +30,6 @@ from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
 from raft_engine.management.store_reads import CountsReader
 from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
-from raft_engine.runtime.io_threads import in_daemon_thread
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
 from raft_engine.server.scrub import Scrub
@@ -247,6 +247,7 @@ class Node:
         await self._host.close()
         await self.audit.close()
         await self.member.close()
+        release_threads()
 
     async def _listen(self) -> None:
         if self.config.listen_management:
@@ -316,7 +317,7 @@ class Node:
         if digest_at is not None:
             return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
         # The module is loaded when it is needed, because an application may have no endpoint.
-        # The loop's own threads may all be waiting for the disk.
+        # The threads of `in_thread` may all be waiting for the disk.
         name = "raft_engine.management.routes.cluster_status"
         module = await in_daemon_thread(lambda: importlib.import_module(name), "raft-import")
         status: bytes = await module.encoded_status(self)
@@ -438,13 +439,13 @@ class Node:
         await self.member.start_raft()
 
     async def check_log(self) -> list[str]:
-        return await asyncio.to_thread(log_problems, self.data_dir.path)
+        return await in_thread(log_problems, self.data_dir.path)
 
     async def retired(self) -> list[Retired]:
-        return await asyncio.to_thread(list_retired, self.data_dir.path, self.continues, Files())
+        return await in_thread(list_retired, self.data_dir.path, self.continues, Files())
 
     async def remove_retired(self, name: str) -> None:
-        await asyncio.to_thread(remove_retired, self.data_dir.path, name, Files())
+        await in_thread(remove_retired, self.data_dir.path, name, Files())
 
     async def take_backup(self, part: Part) -> Received:
         return await self._upload.take(part)

@@ -46,6 +46,7 @@ import msgspec
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_store import DiskStore
@@ -194,12 +195,12 @@ class Scrub:
         while await damage.in_doubt.wait():
             await asyncio.sleep(member.pauses.next_s())
             with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
-                digest = await asyncio.to_thread(store.check_stored if isinstance(store, DiskStore) else store.digest_view)
+                digest = await in_thread(store.check_stored if isinstance(store, DiskStore) else store.digest_view)
                 await _until_over(digest)
                 if digest.value.cancelled() or digest.value.exception():
                     await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
                 elif damage.is_halted:
-                    if await asyncio.to_thread(damage.outlasts_restart):
+                    if await in_thread(damage.outlasts_restart):
                         member.restart(self._raft)
                 elif not store.known_damage.is_proven:
                     store.known_damage.clear(digest.findings)
@@ -268,7 +269,7 @@ class Scrub:
 
     async def _present_digest(self) -> Digest:
         store = self._store
-        return await asyncio.to_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+        return await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
 
     def _on_mark(self, digest: Digest) -> None:
         if self._interval_s or self.damage.damage is not None:
@@ -296,7 +297,7 @@ class Scrub:
             self._report(error)
         elif not digest.value.cancelled():
             self._read_s = digest.took_s or self._read_s
-            await asyncio.to_thread(_write_stamp, self._stamp, self._read_s)
+            await in_thread(_write_stamp, self._stamp, self._read_s)
             answers = await self._compare(digest)
         has_grown = self._raft.metrics().last_log.index > index
         is_missed = may_repeat and has_grown and any(answer is not None and answer.has_passed for answer in answers.values())
@@ -306,7 +307,7 @@ class Scrub:
     async def _check_log(self) -> None:
         """Stop the engine if a log segment was removed or cut short, as a read of that segment would."""
         try:
-            await asyncio.to_thread(self._data_dir.check_log_files)
+            await in_thread(self._data_dir.check_log_files)
         except Damaged as error:
             self._raft.fail(error)
         except RaftError:

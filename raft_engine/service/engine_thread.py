@@ -8,19 +8,15 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from threading import Thread, current_thread
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from raft_engine.errors import ConfigError
 from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
-from raft_engine.runtime.io_threads import Workers
 
 LAST_WORD_S = 0.5
-WORKERS = 16
 T = TypeVar("T")
-P = ParamSpec("P")
 
 
 class EngineThread:
@@ -36,7 +32,6 @@ class EngineThread:
         self._process = os.getpid()
         self._stopping = asyncio.Event()
         self._loop = _new_loop()
-        self._loop.set_default_executor(Workers(WORKERS, "raft-engine-worker"))
         self._thread = Thread(target=self._run, name="raft-engine", daemon=True)
         self._thread.start()
 
@@ -87,25 +82,6 @@ class EngineThread:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)
         self._thread.join()
-
-    def work_without_threads(self) -> None:
-        """Run blocking work on the loop itself, because no thread can be started while the
-        interpreter exits.
-        """
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._loop.set_default_executor, _Inline(1))
-
-
-class _Inline(ThreadPoolExecutor):
-    """Runs everything immediately in the calling thread."""
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        future: Future[T] = Future()
-        try:
-            future.set_result(fn(*args, **kwargs))
-        except BaseException as error:  # noqa: BLE001 (raised in the caller)
-            future.set_exception(error)
-        return future
 
 
 def _refuse_greenlets() -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
+from raft_engine.common.threads import in_daemon_thread
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
 from raft_engine.runtime.cross_thread import check_process
 from raft_engine.service.engine_thread import EngineThread
@@ -271,7 +272,7 @@ class ServiceRaft(Raft):
                 with contextlib.suppress(Stopped):  # another caller has already stopped the loop
                     await self._home.run(lambda: self.shutdown(reason))
                 if self.thread is not None:
-                    await asyncio.to_thread(self.thread.stop)
+                    await in_daemon_thread(self.thread.stop, "raft-stop")
             return
         if self._ending is None:
             self._ending = asyncio.create_task(self._end(), name="raft-shutdown")

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from itertools import takewhile
 from pathlib import Path
 
+from raft_engine.common.threads import in_daemon_thread
 from raft_engine.config import Config
 from raft_engine.errors import Damaged, WrongDirectory
 from raft_engine.node_config import SCRUB_INTERVAL_S
@@ -115,7 +116,7 @@ async def open_raft(
     try:
         raft = await thread.run(lambda: open_here(given, state_machine, wait_s))
     except BaseException:
-        await asyncio.to_thread(thread.stop)
+        await in_daemon_thread(thread.stop, "raft-stop")
         raise
     raft.thread = thread
     return raft

@@ -21,6 +21,7 @@ from time import monotonic
 from typing import Any, Generic, TypeVar
 
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
@@ -145,9 +146,9 @@ class ServiceMachine:
         self._gate = Lock()  # a digest may be requested while a thread applies entries
         self._turn = asyncio.Lock()
         """Held while `look` uses a thread. Further reads wait for this lock, so they do not use up
-        the loop's threads.
+        the engine's threads.
         """
-        self.is_slow = False
+        self._slow_until = 0.0
         self._inner_applied = BEFORE_LOG
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
@@ -158,6 +159,15 @@ class ServiceMachine:
         if has_own_loop:
             says_so = getattr(self, "may_take_long", bool)
             self.may_take_long = lambda: self.is_slow or says_so()
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether applying entries has taken long lately.
+
+        The time for which this holds grows steeply with the delay. It is a second after 20 ms, which a
+        busy machine may cause, and about an hour after 300 ms, which could cause an election each time.
+        """
+        return monotonic() < self._slow_until
 
     def applied(self) -> LogId:
         applied = self.inner.applied()
@@ -197,11 +207,12 @@ class ServiceMachine:
         return results
 
     def _give(self, entries: Sequence[Entry]) -> Sequence[object]:
-        begun = monotonic()
         with self._gate:
+            begun = monotonic()
             results = self.inner.apply(entries)
             self._inner_applied = entries[-1].log_id
-        self.is_slow = self.is_slow or monotonic() - begun > SLOW_S
+        if (took_s := monotonic() - begun) > SLOW_S:
+            self._slow_until = max(self._slow_until, monotonic() + (took_s / SLOW_S) ** 3)
         return results
 
     async def look(self, function: Callable[[Any], T]) -> T:
@@ -215,7 +226,7 @@ class ServiceMachine:
 
         if self.is_slow or isinstance(function, InThread) or not self._gate.acquire(blocking=False):
             await self._turn.acquire()
-            work = asyncio.ensure_future(asyncio.to_thread(locked))
+            work = asyncio.ensure_future(in_thread(locked))
             work.add_done_callback(self._end_turn)
             return await asyncio.shield(work)  # the thread goes on if the caller is cancelled
         try:
@@ -378,8 +389,8 @@ class MachineMaker:
         wrapper = DurableServiceMachine if isinstance(inner, DurableStateMachine) else ServiceMachine
         if self._results is None:
             return wrapper(inner, keys_file)
-        in_thread = not self._is_made or getattr(inner, "snapshot_in_thread", False)
-        return wrapper(inner, keys_file, self._results, has_own_loop=not self._is_made, views_in_thread=in_thread)
+        may_move = not self._is_made or getattr(inner, "snapshot_in_thread", False)
+        return wrapper(inner, keys_file, self._results, has_own_loop=not self._is_made, views_in_thread=may_move)
 
     def _arguments(self) -> tuple[Path, ...]:
         try:

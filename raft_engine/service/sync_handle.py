@@ -143,7 +143,6 @@ class SyncRaft:
 
     def _at_exit(self) -> None:
         if os.getpid() == self._process:
-            self._thread.work_without_threads()
             # An error is harmless here, because no acknowledged write depends on a clean shutdown.
             with contextlib.suppress(RaftError, RuntimeError):
                 self.shutdown()

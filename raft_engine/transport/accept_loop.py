@@ -16,6 +16,7 @@ from typing import Final
 
 from raft_engine.common.forks import close_in_children
 from raft_engine.common.tasks import Tasks
+from raft_engine.common.threads import in_thread
 from raft_engine.transport.reporting import LogOnce
 
 BACKLOG: Final = 2048
@@ -42,7 +43,7 @@ class Acceptor:
             OSError: The address cannot be listened on.
         """
         self._loop = asyncio.get_running_loop()
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        found = await in_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = found[0]
         try:
             self._listener = socket.create_server((str(address[0]), int(address[1])), family=family, backlog=BACKLOG)

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import TypeVar
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.tasks import settle
+from raft_engine.common.threads import in_daemon_thread
 from raft_engine.common.tls import Explanation, explain, node_name
 from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address
@@ -16,6 +21,8 @@ from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.tls import TlsLayer
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
+
+P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 
 class NoTlsError(TransportError):
@@ -52,8 +59,28 @@ async def connect(
         except NoTlsError:
             if loaded.settings.mode != "allow" or not in_plaintext_too:
                 raise
-    _, connection = await asyncio.get_running_loop().create_connection(make, *split_address(address))
-    return connection
+    return await _open(make, address)
+
+
+async def _open(make: Callable[[], P], address: str) -> P:
+    """Connect to the first IP address of a host that accepts. asyncio would resolve a name in the default executor."""
+    loop, (host, port) = asyncio.get_running_loop(), split_address(address)
+    *first, last = await _resolve(host)
+    for one in first:
+        with suppress(OSError):
+            return (await loop.create_connection(make, one, port))[1]
+    return (await loop.create_connection(make, last, port))[1]
+
+
+async def _resolve(host: str) -> list[str]:
+    """Return the IP addresses of a host. Each name gets a thread, so a silent name server delays no other work."""
+    with suppress(ValueError):
+        return [str(ip_address(host))]
+    try:
+        found = await in_daemon_thread(lambda: socket.getaddrinfo(host, None, type=socket.SOCK_STREAM), "raft-resolve")
+    except RuntimeError as error:  # no thread can be started now
+        raise OSError(str(error)) from error
+    return [str(place[0]) for *_, place in found]
 
 
 async def _connect_with_tls(
@@ -87,7 +114,7 @@ async def _connect_with_tls(
         host=None if node_id is None else node_name(node_id, loaded.settings.domain),
         describe=lambda error: TransportError(note(explain(error, address, own=loaded.own)).detail),
     )
-    await loop.create_connection(lambda: layer, *split_address(address))
+    await _open(lambda: layer, address)
     try:
         found = await opened
     except asyncio.CancelledError:
@@ -159,7 +186,7 @@ async def _presented(address: str) -> Certificate | None:
 
     layer = TlsLayer(context, look, lambda _error: settle(seen, None))
     try:
-        await loop.create_connection(lambda: layer, *split_address(address))
+        await _open(lambda: layer, address)
     except OSError:
         return None
     try:

@@ -405,8 +405,6 @@ class Loop(asyncio.BaseEventLoop):
     _asyncgen_finalizer_hook = _asyncgen_firstiter_hook
 
     def run_in_executor(self, executor, function, *args):
-        if executor is not None:
-            return super().run_in_executor(executor, function, *args)
         future = self.create_future()
 
         def work():

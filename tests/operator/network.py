@@ -22,7 +22,7 @@ import httpx
 from raft_engine.errors import TransportError
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.http import server
-from raft_engine.transport import listener
+from raft_engine.transport import connecting, listener
 from raftctl.client import transport
 from tests.operator.kernel import Loop, kernel, sleep, wait_for, wake_all
 
@@ -366,7 +366,12 @@ def _no_socket(*_):
     raise AssertionError("the simulator opens no real socket")
 
 
+async def _unresolved(host):
+    return [host]
+
+
 def install():
+    connecting._resolve = _unresolved
     Loop.network = network
     listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
     transport.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make

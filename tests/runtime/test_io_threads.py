@@ -1,4 +1,4 @@
-"""The threads of an engine: raft_engine/runtime/io_threads.py."""
+"""The threads of an engine: raft_engine/common/threads.py."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from threading import Barrier, Event, Thread
 
 import pytest
 
-from raft_engine.runtime import io_threads
-from raft_engine.runtime.io_threads import Workers
+from raft_engine.common import threads
+from raft_engine.common.threads import Workers
 
 
 def test_work_runs_side_by_side_and_returns_its_results():
@@ -56,9 +56,22 @@ def test_a_thread_that_could_not_start_is_started_for_the_next_job(monkeypatch):
 
     workers, done = Workers(1, "test"), []
     with monkeypatch.context() as limit:
-        limit.setattr(io_threads, "Thread", Refused)
+        limit.setattr(threads, "Thread", Refused)
         with pytest.raises(RuntimeError):
             workers.submit(done.append, "refused")
     workers.submit(done.append, "accepted")
     workers.shutdown()
     assert done == ["accepted"]
+
+
+def test_the_existing_threads_do_the_work_if_no_further_thread_can_start(monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    may_end = Event()
+    with Workers(2, "test") as workers, monkeypatch.context() as limit:
+        workers.submit(may_end.wait, 30)
+        limit.setattr(Thread, "start", refuse)
+        queued = workers.submit(str, 1)
+        may_end.set()
+    assert "1" == queued.result()

@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from raft_engine.common.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.management import schema
 from raft_engine.management.access import Role
@@ -64,7 +65,7 @@ async def digest(call: Call) -> Reply:
     store = context.node.store
     deadline = asyncio.get_running_loop().time() + call.wait_s
     if "at" not in call.query:
-        asked = await asyncio.to_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+        asked = await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
     else:
         index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
         # Request the digest before the entry is applied, so that no newer mark is computed first.

@@ -17,6 +17,7 @@ import msgspec
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
+from raft_engine.common.threads import in_thread
 from raft_engine.kv.commands import (
     KEY_BYTES_MAX,
     OPERATIONS_MAX,
@@ -341,7 +342,7 @@ class KeyValueRoutes:
         store = self._context.node.store
         check_absence_is_proved(store)
         if packed is not None:
-            return await asyncio.to_thread(packed_page, store, packed, prefix, after, limit)
+            return await in_thread(packed_page, store, packed, prefix, after, limit)
         return await ask(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
 
     async def _until_readable(self, query: dict[str, bytes]) -> None:
