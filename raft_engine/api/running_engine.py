@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from raft_engine.api.backup import BackupMaker, ClusterNames
@@ -23,6 +23,7 @@ class RunningEngine:
 
     Attributes:
         over: Set when the loop has ended.
+        last_work: Awaited after the loop's threads have ended, while the stores are still open.
         owned: Functions that are called in a thread after the loop has ended.
         flags: The timer switches that were last requested, so that two changes in a row do not undo each other.
         closing: The task that releases the resources after the loop has ended.
@@ -37,6 +38,7 @@ class RunningEngine:
     log: LogStorage
 
     def __post_init__(self) -> None:
+        self.last_work: Callable[[RunningEngine], Awaitable[None]] | None = None
         self.owned: list[Callable[[], None]] = []
         self.flags = self.loop.watch.latest.runtime_flags
         self.backups = BackupMaker(
@@ -52,6 +54,8 @@ class RunningEngine:
             logger.warning("closing the transport: %s", error)
         await in_thread(self.backups.close)
         await in_thread(self.loop.close)
+        if self.last_work is not None:
+            await self.last_work(self)
         for close in self.owned:
             try:
                 await in_thread(close)

@@ -411,6 +411,10 @@ class ApplyWorker:
 
     # -- the present state, for any thread ---------------------------------------------------------
 
+    def position(self) -> tuple[LogId, StoredMembership] | None:
+        """Return the last entry that an ended engine has applied, with its membership, or None if applying has failed."""
+        return None if self._is_partial or self._is_halted else (self._applied, self._membership)
+
     def view(self) -> tuple[LogId, StoredMembership, Iterator[bytes]]:
         """Return the last applied entry, with its membership and state.
 

@@ -101,6 +101,9 @@ class Host(ABC):
         """Return the alarms of the node together with those of the state machine."""
         return of_node
 
+    async def prepare_stop(self) -> None:  # noqa: B027 (optional)
+        """Prepare a clean stop of the engine, after leadership was handed over."""
+
     def begin_closing(self) -> None:  # noqa: B027 (optional)
         """End the host's own work, before the node stops its engine for the last time."""
 
@@ -237,6 +240,7 @@ class Node:
     async def close(self) -> None:
         """Hand over leadership, and stop the engine and the rest of the node. Every waiting call is answered."""
         await self.member.hand_over()  # while the host can still forward the writes that a transfer holds
+        await self._host.prepare_stop()
         for watch in self._watches:
             watch.cancel()
         self._host.begin_closing()
@@ -427,6 +431,7 @@ class Node:
 
     async def stop_raft(self) -> None:
         await self.member.hand_over()
+        await self._host.prepare_stop()
         await self.member.stop_raft()
         _collect_cycles(owns_process=self._ending is not None)
 

@@ -261,8 +261,8 @@ class ServiceRaft(Raft):
             raise Fatal(failure)
 
     async def shutdown(self, reason: str = "the engine was shut down") -> None:
-        """Transfer leadership, stop the engine, answer every waiting call and release the
-        directory.
+        """Transfer leadership, stop the engine, answer every waiting call, take a snapshot and
+        release the directory.
 
         Args:
             reason: Accepted for compatibility with `Raft.shutdown`.

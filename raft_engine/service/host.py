@@ -15,6 +15,7 @@ from raft_engine.server.node import Host
 from raft_engine.service.addresses import differing_addresses
 from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.last_snapshot import plan_last_snapshot
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.program import machine_kind, program_of
@@ -152,6 +153,10 @@ class ApplicationHost(Host):
         if self._handle is not None:
             known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
         return tuple(known)
+
+    async def prepare_stop(self) -> None:
+        if self.node.raft is not None and self._machine is not None:
+            await plan_last_snapshot(self.node.raft, self._machine)
 
     def begin_closing(self) -> None:
         if self._announcing is not None:

@@ -1,0 +1,81 @@
+"""The snapshot that an application's node takes at a clean stop.
+
+The next start may run other code, which must not compute acknowledged results again. A snapshot of
+the running engine would miss the entries that are applied meanwhile. So this snapshot is taken after
+the engine has ended, when leadership is handed over and every caller has its answer. If it fails, or
+the process is killed, the next start replays the log as after a crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from raft_engine.api.exactly_once import prefixed
+from raft_engine.api.raft import Raft
+from raft_engine.api.running_engine import RunningEngine
+from raft_engine.common.threads import in_thread
+from raft_engine.errors import RaftError, SnapshotDeferred
+from raft_engine.service.state_machine import ServiceMachine
+from raft_engine.storage.interface import DurableStateMachine, MayTakeLong, NeedsThread, StateMachine
+from raft_engine.types.log_id import BEFORE_LOG
+
+CATCH_UP_S: Final = 1.0
+"""How long a node waits to apply the entries that it has. The leader may have acknowledged them already."""
+LIMIT_S: Final = 20.0
+"""The time limit of the snapshot. By default, Kubernetes kills a process 30 s after SIGTERM."""
+
+logger = logging.getLogger("raft_engine.node")
+
+
+async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
+    """Let an engine that is about to be stopped end with a snapshot, unless it takes snapshots only on request."""
+    if raft.config.snapshot_logs_since_last:
+        raft._running.last_work = partial(_save, machine)  # noqa: SLF001 (not for applications)
+        seen = raft.metrics()
+        with suppress(RaftError):
+            await raft.wait(CATCH_UP_S).applied_index_at_least((seen.last_log if seen.leader else seen.committed).index)
+
+
+async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
+    """Store the state of an engine that has ended. A state that may be wrong must not replace a good snapshot."""
+    newest, position = engine.snapshots.newest(), engine.loop.apply_worker.position()
+    if engine.loop.fatal or engine.loop.damage or position is None:
+        return
+    applied, membership = position
+    deadline = time.monotonic() + LIMIT_S
+    try:
+        if isinstance(machine, DurableStateMachine):
+            await in_thread(machine.make_durable)
+        elif applied > (newest.last_log_id if newest else BEFORE_LOG) and machine.inner.applied() == BEFORE_LOG:
+            async with asyncio.timeout(LIMIT_S):
+                chunks = await _view(machine)
+                first = await in_thread(next, chunks, None)  # a generator may do all its work here
+            # This thread is never left behind, because it could replace a file of the directory's next owner.
+            await in_thread(engine.snapshots.build, applied, membership, _until(deadline, prefixed(first, chunks)))
+    except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
+        logger.warning(
+            "the node stops without a new snapshot, so its next start applies entries again: %s (hint: %s)",
+            f"it took more than {LIMIT_S:g} s" if isinstance(error, TimeoutError) else error,
+            "start it with the same version of the application, and take a snapshot before you deploy another",
+        )
+
+
+async def _view(machine: StateMachine) -> Iterator[bytes]:
+    """Call `snapshot` where a running engine would call it."""
+    if not (isinstance(machine, MayTakeLong) and machine.may_take_long()):
+        with suppress(NeedsThread):
+            return iter(machine.snapshot())
+    return iter(await in_thread(machine.snapshot))
+
+
+def _until(deadline: float, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if time.monotonic() > deadline:
+            raise SnapshotDeferred(f"writing took more than {LIMIT_S:g} s")
+        yield chunk
