@@ -85,7 +85,9 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     manifest: str | None = None
     """kubeadm's static pod of etcd, for the driver `kubeadm`; it names the data directory."""
     driver: str | None = None
-    """Driver of each node that has no table of its own: `http` (default), `ssh`, `local` or `manual`."""
+    """Driver of each node that has no table of its own: `http` (default), `ssh`, `local` or `manual`. On etcd, it
+    also replaces the default in a table.
+    """
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id: the next table."""
 

@@ -102,7 +102,7 @@ class Manifest:
         Raises:
             CtlError: `refused` if the edited manifest would not have that effect.
         """
-        for option in ("config-file", "discovery", "discovery-srv"):
+        for option in ("config-file", "discovery", "discovery-srv", "discovery-endpoints"):
             if self.options.get(option):
                 raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}

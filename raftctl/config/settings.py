@@ -16,6 +16,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
+import msgspec
+
 from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command
 from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import endpoint_url, is_bare_host, with_port
@@ -431,9 +433,15 @@ class Settings:
         return not self.flags.no_input and not is_on("NO_INPUT")
 
     def node(self, node_id: int) -> NodeEntry:
-        """How runbooks stop, wipe and start this node."""
-        context = self.context
-        return context.nodes.get(node_id, NodeEntry(driver=context.driver or "http")) if context else NodeEntry()
+        """How runbooks stop, wipe and start this node.
+
+        raftctl itself writes a table with a default driver for each member of etcd. The context's driver replaces
+        that default.
+        """
+        context = self.context or ContextEntry(())
+        entry = context.nodes.get(node_id, NodeEntry(driver=context.driver or "http"))
+        has_default = entry.member is not None and entry.driver in {"http", "kubeadm" if context.manifest else "manual"}
+        return msgspec.structs.replace(entry, driver=context.driver) if context.driver and has_default else entry
 
 
 def _one_of(kind: type[Choice], written: Written) -> Choice:

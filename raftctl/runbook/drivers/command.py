@@ -27,6 +27,7 @@ from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
+from raftctl.runbook.drivers.bystanders import sparing_others
 from raftctl.runbook.drivers.interface import Driver, Poll, WipeOrder
 from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import doubts_about, split_template
@@ -197,8 +198,15 @@ class CommandDriver(Driver):
             self._run("check")
 
     def _stop(self) -> None:
-        self._run("stop")
-        self._until(runs=False)
+        with sparing_others(self.run, self.node, self._start_of) as check_others:
+            self._run("stop")
+            check_others()
+            self._until(runs=False)
+
+    def _start_of(self, node: int) -> None:
+        entry = self.run.session.settings.node(node)
+        driver = self if node == self.node else CommandDriver(self.run, node, entry, wipes=False)
+        driver._run("start")  # noqa: SLF001 (the same class)
 
     def _wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else ""

@@ -14,11 +14,12 @@ import shlex
 import subprocess
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
 from raftctl.advice import Advice, OtherCommand
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, os_errors_as
 from raftctl.runbook.drivers.command import TIME_LIMIT_S, environment_for, kill, last_lines
 from raftctl.runbook.drivers.interface import Poll
 from raftctl.text import human_seconds, printable
@@ -51,7 +52,7 @@ def run_on(
     words: Sequence[str],
     what: str,
     *,
-    stdin: bytes = b"",
+    stdin: bytes | Path = b"",
     limit_s: float = TIME_LIMIT_S,
     poll: Poll | None = None,
     check: bool = True,
@@ -60,7 +61,7 @@ def run_on(
 
     Args:
         what: Names the command in messages, such as "stop of node 2".
-        stdin: The command's input. Secrets belong here, because `sudo` logs the words.
+        stdin: The command's input, or its file. Secrets belong here, because `sudo` logs the words.
         poll: The `poll` of a run, which renews the cluster's lock during the wait.
         check: Whether an exit status other than 0 is an error.
 
@@ -86,11 +87,14 @@ def run_on(
     return Result(login.status, stdout, stderr)
 
 
-def _run(words: list[str], where: str, stdin: bytes, limit_s: float, poll: Poll | None) -> Result:
+def _run(words: list[str], where: str, stdin: bytes | Path, limit_s: float, poll: Poll | None) -> Result:
     """Run ssh. Its streams are files without a name, because a shared connection would keep a pipe open."""
-    with TemporaryFile() as source, TemporaryFile() as stdout, TemporaryFile() as stderr:
-        source.write(stdin)
-        source.seek(0)
+    with os_errors_as("command_failed", f"{where}: its input cannot be opened"):
+        source = stdin.open("rb") if isinstance(stdin, Path) else TemporaryFile()  # noqa: SIM115 (closed below)
+    with source, TemporaryFile() as stdout, TemporaryFile() as stderr:
+        if isinstance(stdin, bytes):
+            source.write(stdin)
+            source.seek(0)
         ends_at = time.monotonic() + limit_s
         again = poll(limit_s) if poll else lambda: time.monotonic() < ends_at
         try:

@@ -1,5 +1,5 @@
-"""Stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or static
-pod of this machine, or by asking a person.
+"""Stops, wipes, loads and starts a member of etcd: over ssh, with commands from the context, as a process or
+static pod of this machine, or by asking a person.
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
@@ -15,10 +15,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
-from raftctl.client.etcd.naming import options_to_join
+from raftctl.client.etcd.messages import Place
+from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.drivers.command import check_templates, run_words, time_limit_s, warn_of_templates
+from raftctl.runbook.drivers.bystanders import sparing_others
+from raftctl.runbook.drivers.command import check_templates, time_limit_s, warn_of_templates
+from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
@@ -28,14 +31,14 @@ from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds, printable
 
-DRIVERS: Final = ("command", "kubeadm", "local", "manual")
+DRIVERS: Final = ("command", "kubeadm", "local", "manual", "ssh")
 _EXAMPLES: Final = {
     words.split()[0]: f"ssh root@HOST /usr/local/sbin/etcd-member {words}"
     for words in ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
 }
 """Example commands, with the arguments that the scripts in `examples/etcd/` take."""
-POLLS_UNTIL_DOWN: Final = 3
-"""A member counts as stopped after this many polls without a reply, because a single reply may get lost."""
+READ_THE_LOG: Final = "read etcd's log on that machine: in `journalctl -u etcd`, /var/log/pods or `docker logs etcd`"
+KEPT_SNAPSHOT: Final = "the snapshot holds all of etcd's secrets, so delete it when you no longer need it"
 TYPE_THEM: Final = "run the commands above (a resumed run prints them again)"
 
 
@@ -118,14 +121,30 @@ class MemberDriver:
             CtlError: `refused` if the machine cannot do what the run needs.
         """
         if self._report is not None and DRIVERS_WORK not in self._run.overrides:
-            self._report.check(self.machine.place.name, self._needs, finds_directories=self.machine.driver == "command")
+            self.machine.judge(self._report, self._needs)
 
-    def stop(self) -> None:
-        """Check the rules of the step, stop the member, and return when it is stopped."""
-        self._run.guard()
-        self._stop(f"stop the process of {self.machine}, and keep it stopped", guarded=self.machine.asks)
+    def stop(self, *, is_first: bool = False) -> None:
+        """Check the rules of the step, stop the member, and return when it is stopped.
 
-    def _stop(self, request: str, *, guarded: bool) -> None:
+        The first stop of a run shows whether the context's commands reach another member. The other drivers identify
+        the member before they act. After a later stop, a start would not be safe.
+        """
+        run, machine = self._run, self.machine
+        run.guard()
+        members = run.session.etcd.listed_members()
+
+        def start(node: int) -> None:
+            values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
+            if node != machine.node:
+                self._run_verb(Machine(node, "command", Place.of(members[node]), None, None), "start", values)
+            elif self._report is None or self._report.name != machine.place.name:  # else the stop was not the cause
+                self._run_verb(machine, "start", values)
+
+        may_miss = is_first and machine.driver == "command"
+        with sparing_others(run, machine.node, start) if may_miss else contextlib.nullcontext(bool) as check_others:
+            self._stop(f"stop the process of {machine}, and keep it stopped", check_others, guarded=machine.asks)
+
+    def _stop(self, request: str, check_others: Callable[[], object] = bool, *, guarded: bool) -> None:
         """Stop the member, and wait until it neither answers nor accepts connections.
 
         Both are checked because a hanging member does not answer, but still accepts connections.
@@ -137,6 +156,7 @@ class MemberDriver:
 
         self._say(request)
         self._do("stop", {})
+        check_others()
         self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
         self.has_stopped = True
 
@@ -205,9 +225,9 @@ class MemberDriver:
     def join(self, new_id: str) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
         machine, members, values = self.machine, self._state.initial_cluster, {"member_id": new_id}
-        request = f"start node {machine.node} with an empty data directory and these options: {options_to_join(machine.place.name, members)}"
+        request = f"start node {machine.node} with an empty data directory"
         if machine.driver == "manual":
-            self._say(request)
+            self._say(f"{request} and these options: {options_to_join(machine.place.name, members)}")
         elif machine.pod is not None and not machine.is_typed:
             self._do("check", values)
         with contextlib.ExitStack() as stack:
@@ -253,14 +273,15 @@ class MemberDriver:
         while (count := count + 1 if seen() else 0) < polls:
             self.check_runs()
             if not again():
-                raise CtlError("not_observed", f"this did not happen within {human_seconds(self._limit_s)}: {request}")
+                message = f"this did not happen within {human_seconds(self._limit_s)}: {request}"
+                raise CtlError("not_observed", message, hint=f"log: {self._local.log}" if self._local else READ_THE_LOG)
 
     def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.asks:
             self._print(verb, values, "" if stdin is None else f" < {for_shell(str(stdin))}")
         elif self._local is None or verb in {"load", "restore"}:
-            self._run_verb(verb, values, stdin)
+            self._run_verb(self.machine, verb, values, stdin)
         elif verb == "stop":
             self._local.stop()
         elif verb == "wipe":
@@ -268,14 +289,13 @@ class MemberDriver:
         elif not self.machine.listens():  # a run that was killed may have started it
             self._show(f"$ {self._local.start(values['initial_cluster'])}")
 
-    def _run_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None) -> None:
-        run, machine = self._run, self.machine
+    def _run_verb(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+        run = self._run
         limit_s = time_limit_s(run.session.settings.node(machine.node))
         limit_s = min(limit_s, self._limit_s or limit_s) if verb == "stop" else limit_s
-        words = machine.words(run.session, verb, values)
-        output = run_words(words, f"{verb} of node {machine.node}", limit_s, run.poll, self._show, stdin)
-        if verb in {"check", "stop"} and (report := MachineReport(output, machine.node)).manifest is not None:
-            self._report = report
+        output = machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
+        if verb in {"check", "stop"} and LINE.search(output):
+            self._report = MachineReport(output, machine.node)
 
     def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
         """Print the command of a verb, if raftctl knows the command.

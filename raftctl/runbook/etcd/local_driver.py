@@ -26,10 +26,10 @@ from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.local_cluster import has_socket, listening_sockets
+from raftctl.runbook.drivers.command import last_lines
 from raftctl.text import printable
 
 _STOP_S: Final = 15.0
-_TAIL_LINES: Final = 3
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
 """The options of a first start. The last of these options would make the member form a cluster of its own."""
 _INSTEAD: Final = "use --driver command or manual"
@@ -82,11 +82,11 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     own = ",".join(url for name, _, url in members if name == (process.option("name") or "default"))
     words = process.words[:1]
     for name, value, _at in options_of(process.words[1:]):
-        if name not in _REPLACED:
+        if name not in _REPLACED and not name.startswith("discovery"):
             words.append(f"--{name}={value}")
     words += [f"--initial-cluster={initial_cluster}", "--initial-cluster-state=existing"]
     words.append(f"--initial-advertise-peer-urls={own}")
-    replaced = {_variable(name) for name in _REPLACED}
+    replaced = {*map(_variable, _REPLACED), *(name for name in process.variables if name.startswith("ETCD_DISCOVERY"))}
     variables = {name: value for name, value in process.variables.items() if name not in replaced}
     return msgspec.structs.replace(process, words=words, variables=variables)
 
@@ -252,8 +252,8 @@ class LocalMember:
         process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
         try:
-            self._log.parent.mkdir(parents=True, exist_ok=True)
-            with self._log.open("ab") as log:
+            self.log.parent.mkdir(parents=True, exist_ok=True)
+            with self.log.open("ab") as log:
                 self._started = subprocess.Popen(  # noqa: S603 (the command line of the member itself)
                     process.words,
                     stdin=subprocess.DEVNULL,
@@ -274,13 +274,12 @@ class LocalMember:
             CtlError: `command_failed` if the process has exited.
         """
         if self._started is not None and self._started.poll() is not None:
-            lines = self._log.read_text("utf-8", "replace").strip().splitlines()[-_TAIL_LINES:]
-            message = " | ".join(map(printable, lines))
+            tail = last_lines(self.log.read_text("utf-8", "replace"))
             raise CtlError(
-                "command_failed", f"etcd exited with status {self._started.returncode}: {message}", hint=f"log: {self._log}"
+                "command_failed", f"etcd exited with status {self._started.returncode}{tail}", hint=f"log: {self.log}"
             )
 
     @property
-    def _log(self) -> Path:
+    def log(self) -> Path:
         name = self._process.option("name") or "default"
         return Path(self._process.log) if self._process.log else state_path() / f"etcd-{Path(name).name}.log"

@@ -2,9 +2,9 @@
 
 The `check` of each shipped script requires the following:
 
-- all scripts: The directories can be changed, and a `--wal-dir` is not a mount point.
-- all scripts, for a restore: `etcd-data.sh` and `tar` exist, and the data disk has room for the
-  database and 128 MB of log.
+- all scripts: The machine has this member, the directories can be changed, and a `--wal-dir` is not a mount point.
+- all scripts, for a rebuild or a restore: The data disk has room for the database and 128 MB of log. A restore
+  also needs `etcd-data.sh` and `tar`.
 - `kubeadm.sh`: No other file among the manifests defines the member, and the manifest has no
   `--force-new-cluster`. For a rebuild, the manifest is this member's, and `--initial-cluster` can be
   set in it.
@@ -15,7 +15,10 @@ The `check` of each shipped script requires the following:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import itertools
+import re
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -29,17 +32,20 @@ from raftctl.client.parallel import ask_each
 from raftctl.deadline import poll
 from raftctl.runbook.builtin.rolling_restart import RestartState
 from raftctl.runbook.drivers.command import run_words, verb_words
+from raftctl.runbook.drivers.interface import Poll
+from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.etcd.local_driver import MemberProcess, process_of
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
-from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, manifest_of, static_pod
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, manifest_of, manifest_variables, static_pod
 from raftctl.runbook.framework import Run
 from raftctl.runbook.state import State
 from raftctl.session import Session
-from raftctl.text import node_list
+from raftctl.text import node_list, printable
 
 CONNECT_S: Final = 2.0
 DRIVERS_WORK: Final = "drivers-work"
 _CHECK_S: Final = 20.0
+_COMMENT: Final = re.compile(r"^ *#.*\n", re.MULTILINE)
 _ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
 
 
@@ -114,9 +120,12 @@ class Machine(msgspec.Struct, frozen=True):
         """A phrase for the plan that says who acts on the member, and where."""
         if (known := self.process or self.pod) is not None and known.data_dir is not None:
             return f"in {known.data_dir}"
-        return {"command": "with the commands of the context", "kubeadm": "with commands that you run"}.get(
-            self.driver, "by hand"
-        )
+        ways = {"command": "with the commands of the context", "kubeadm": "with commands that you run", "ssh": "over ssh"}
+        return ways.get(self.driver, "by hand")
+
+    @property
+    def host(self) -> str:
+        return urlsplit(self.place.peer_url).hostname or ""
 
     def listens(self) -> bool:
         """Return whether anything listens at the member's addresses. Without a quorum, a running member may
@@ -134,20 +143,37 @@ class Machine(msgspec.Struct, frozen=True):
             values: The placeholders that the run knows.
             report: The latest report of the machine, if any.
         """
-        argument = "--quiet" if verb == "stop" else values.get(_ARGUMENTS.get(verb, ""), "")
+        place, argument = self.place, values.get(_ARGUMENTS.get(verb, ""), "")
+        names = [f"RAFTCTL_MEMBER_NAME={place.name}", f"RAFTCTL_MEMBER_URL={place.peer_url}"]
         if self.pod is not None:
-            return self.pod.words(verb, argument, report.manifest if report is not None and self.is_typed else None)
+            reported = report.manifest if report is not None and self.is_typed else None
+            return self.pod.words(verb, "--quiet" if verb == "stop" else argument, reported, names if self.is_typed else ())
+        if self.driver == "ssh":
+            scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
+            shell = ["sh", "-c", scripts.pop("ssh.sh"), "sh", *itertools.chain(*scripts.items())]
+            return ["env", *names, *manifest_variables(manifest_of(session)), *shell, "--", verb, argument]
         if self.driver != "command":
-            return [
-                "sh",
-                str(DATA_SCRIPT),
-                verb,
-                argument or "-",
-                *(self.process.directories if self.process else ["DATA-DIR"]),
-            ]
-        host = urlsplit(self.place.peer_url).hostname
-        known = {"node": self.node, "host": host, "name": self.place.name, "member_id": self.place.old_id, **values}
+            directories = self.process.directories if self.process else ["DATA-DIR"]
+            return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
+        known = {"node": self.node, "host": self.host, "name": place.name, "member_id": place.old_id, **values}
         return verb_words(session.settings.node(self.node), self.node, verb, known)
+
+    def run(
+        self, words: list[str], verb: str, limit_s: float, poll: Poll, show: Callable[[str], None], stdin: Path | None = None
+    ) -> str:
+        """Run the `words` of a verb, and return their output. The errors are those of `run_words` and `run_on`."""
+        what = f"{verb} of node {self.node}"
+        if self.driver != "ssh":
+            return run_words(words, what, limit_s, poll, show, stdin)
+        show(printable(f"{self.host}# {verb} {self.place.name}"))
+        output = run_on(self.host, words, what, stdin=stdin or b"", limit_s=limit_s, poll=poll).stdout
+        for line in output.splitlines():
+            show(printable(line))
+        return output
+
+    def judge(self, report: MachineReport, needs: Needs) -> None:
+        """Check a report of this machine; see `MachineReport.check`."""
+        report.check(self.place.name, needs, finds_directories=self.pod is None, peer_url=self.place.peer_url)
 
 
 def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
@@ -171,8 +197,7 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
 
     def check(machine: Machine) -> None:
         words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
-        output = run_words(words, f"check of node {machine.node}", _CHECK_S, poll, lambda _line: None)
-        MachineReport(output, machine.node).check(machine.place.name, needs, finds_directories=machine.driver == "command")
+        machine.judge(MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node), needs)
 
     wanted = "each machine is reachable, and has the needed tools and disk space"
     lacking = [one.node for one in machines if one.driver == "command" and session.settings.node(one.node).check is None]

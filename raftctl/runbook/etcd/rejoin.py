@@ -28,9 +28,9 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import with_driver
 from raftctl.runbook.etcd import membership
-from raftctl.runbook.etcd.driver import MemberDriver
+from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, MemberDriver
 from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
-from raftctl.runbook.etcd.machine_report import Needs
+from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
@@ -42,7 +42,6 @@ from raftctl.text import human_bytes, printable
 _NEW_ID_S: Final = 1.2
 """etcd derives the id of a member from the member's URL and the time in seconds, so a new id needs a later second."""
 _COPY_S: Final = 3600.0
-_NEEDS: Final = Needs(wipes=True)
 
 
 class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +62,7 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
         retired: The name that the old data gets when a person types the wipe. A second wipe with that name
             does nothing.
         start_failed: Whether a start has shown that the wipe is in doubt.
+        needs: What the machine must be able to do.
     """
 
     client_url: str = ""
@@ -72,6 +72,7 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
     ran: bool | None = None
     retired: str = ""
     start_failed: bool = False
+    needs: Needs = Needs(wipes=True)
 
     @property
     def place(self) -> Place:
@@ -127,7 +128,8 @@ class EtcdRejoin(Runbook):
             state.peer_urls, state.members_before = [*members[node].peer_urls], initial_cluster_of(members.values())
             state.committed = index_of(observed.leader.committed)
             machine = locate(session, state, node, self.params.driver, place)
-            findings.append(drivers_work(session, [machine], _NEEDS))
+            state.needs = _needs(observed, node)
+            findings.append(drivers_work(session, [machine], state.needs))
             how = machine.how_driven
         steps = [
             f"transfer leadership if node {node} leads, and save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}",
@@ -149,7 +151,7 @@ class EtcdRejoin(Runbook):
             Step(
                 name="stop",
                 title=f"Stop node {node}",
-                try_tools=lambda run: try_drivers(run, [self._driver(run).machine], _NEEDS),
+                precheck=self._try_machine,
                 rules=lambda run, observed: [self._is_same(run), quorum_stays(observed, node)],
                 do=self._stop,
                 undo=self._start_again,
@@ -158,6 +160,7 @@ class EtcdRejoin(Runbook):
             Step(
                 name="remove",
                 title=f"Remove the old id of node {node}",
+                try_tools=self._try_machine,
                 rules=self._to_remove,
                 do=lambda run: membership.remove_old(run, state),
             ),
@@ -173,6 +176,11 @@ class EtcdRejoin(Runbook):
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data of all members", do=self._prove),
         ]
+
+    def _try_machine(self, run: Run) -> None:
+        """Check the machine again before the removal. The database may have grown, and the snapshot may be on its disk."""
+        if not run.has_begun("remove"):
+            try_drivers(run, [self._driver(run).machine], _needs(run.client.observe(), self.node))
 
     def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
         return rules_to_remove(run, observed, self.state.is_old)
@@ -210,7 +218,7 @@ class EtcdRejoin(Runbook):
         if self.state.ran is None:
             self.state.ran = driver.machine.listens()
             run.save()
-        driver.stop()
+        driver.stop(is_first=True)
         driver.check_report()
         return f"node {self.node} is stopped"
 
@@ -298,7 +306,7 @@ class EtcdRejoin(Runbook):
     def _driver(self, run: Run) -> MemberDriver:
         if self._known_driver is None:
             machine = Machine.of(self.state, self.node, self.params.driver, self.state.place)
-            self._known_driver = MemberDriver(run, self.state, machine, self.params.timeout_s, _NEEDS)
+            self._known_driver = MemberDriver(run, self.state, machine, self.params.timeout_s, self.state.needs)
         return self._known_driver
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
@@ -309,7 +317,14 @@ class EtcdRejoin(Runbook):
             f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and has the same data as the other members.",
             f"  id:        {data['new_id']} (was {data['old_id']})",
             f"  snapshot:  {data['backup']}",
+            f"  note:      {KEPT_SNAPSHOT}",
         ]
+
+
+def _needs(observed: Observation, node: int) -> Needs:
+    """Return what a rebuild needs. Any other member may lead by then, and sends its whole database file."""
+    sizes = [status.etcd.size_bytes for status in observed.of_members if status.etcd and status.node_id != node]
+    return Needs(wipes=True, join_bytes=max(sizes, default=0) + 2 * LOG_BYTES)
 
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:

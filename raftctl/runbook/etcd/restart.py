@@ -86,7 +86,7 @@ class EtcdRestart(RollingRestart):
                 hand_over(run, node)
             state.stopping[node] = True
             run.save()
-            driver.stop()
+            driver.stop(is_first=True)
             state.stopped[node] = True
             run.save()
         driver.start()

@@ -42,7 +42,8 @@ from raftctl.cluster.majority import majority
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
-from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, TYPE_THEM, MemberDriver
+from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
+from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, READ_THE_LOG, TYPE_THEM, MemberDriver
 from raftctl.runbook.etcd.machine import Machine, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.etcd.membership import clear_alarms, prove_equal
@@ -225,7 +226,8 @@ class EtcdRestore(Runbook):
                 self.state.stopping[node] = True
                 run.save()
                 try:
-                    self._act(run, node, "stop").check_report()
+                    (driver := self._driver(run, node)).stop(is_first=True)
+                    driver.check_report()
                 except CtlError as error:
                     error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
                     raise
@@ -238,8 +240,6 @@ class EtcdRestore(Runbook):
         self._await(run, "stopped", asked, lambda: [*listening({node: members[node] for node in asked})], guarded=True)
         stop(node for node in driven if node in running)
         self._await(run, "stopped", driven, lambda: [*listening(members)], polls=POLLS_UNTIL_DOWN)
-        for node in driven:
-            self._driver(run, node).has_stopped = True
         run.session.etcd.log_out()
         sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
         sightings.seen(run.run_id)
@@ -402,12 +402,9 @@ class EtcdRestore(Runbook):
     def _members(self, *more: Member) -> str:
         return initial_cluster_of([*(self.params.members[node] for node in self._nodes), *more])
 
-    def _act(self, run: Run, node: int, verbs: str, request: str = "") -> MemberDriver:
-        driver = self._driver(run, node)
-        driver.act(
-            verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=_archives(run) / f"{node}.tar"
-        )
-        return driver
+    def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
+        driver, archive = self._driver(run, node), _archives(run) / f"{node}.tar"
+        driver.act(verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=archive)
 
     def _driver(self, run: Run, node: int) -> MemberDriver:
         if node not in self._drivers:
@@ -449,7 +446,7 @@ class EtcdRestore(Runbook):
         if nodes:
             message = f"{node_list(nodes, 'is', 'are')} not {state}"
             if {*nodes} <= driven:
-                raise CtlError("not_observed", f"{message} after {human_seconds(self.params.timeout_s)}")
+                raise CtlError("not_observed", f"{message} after {human_seconds(self.params.timeout_s)}", hint=READ_THE_LOG)
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
 
     def _clusters(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
@@ -533,7 +530,7 @@ class EtcdRestore(Runbook):
             f"  revision:  {data['revision']}, with the keys of revision {data['snapshot_revision']}",
             f"  clients:   {clients}",
             f"  old data:  {data['retired']} in each data directory",
-            *([f"  snapshot:  {data['backup']}"] if data["backup"] else []),
+            *([f"  snapshot:  {data['backup']}", f"  note:      {KEPT_SNAPSHOT}"] if data["backup"] else []),
             *([f"  warning:   {never_start(data['left_out'])}"] if data.get("left_out") else []),
         ]
 

@@ -26,7 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
 from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, drivers_work, locate
-from raftctl.runbook.etcd.machine_report import Needs
+from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.framework import Plan
 from raftctl.runbook.journal import RunFile, read_runs, runs_path
 from raftctl.runbook.state import state_of
@@ -36,8 +36,6 @@ from raftctl.text import human_bytes, listed, node_list
 NAME: Final = "etcd-restore"
 BUMP: Final = 1_000_000_000
 """The revision bump that etcd's documentation advises. It covers more than a week of 1500 writes a second."""
-_LOG_BYTES: Final = 64_000_000
-"""The size of one file of etcd's log. etcd preallocates each file, and a running member keeps a second file ready."""
 _LOCK_UNKNOWN: Final = warning(
     "no-lock", "no member answers, so the lock cannot be read", "no other run is in progress", overridable=True
 )
@@ -168,7 +166,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
-        load_bytes=size + 2 * _LOG_BYTES,
+        load_bytes=size + 2 * LOG_BYTES,
     )
     machines = [locate(session, state, node, params.drivers[node], Place.of(params.members[node])) for node in nodes]
     unfinished = [run.run_id for run in earlier if run.next_commands]
@@ -177,7 +175,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         members_known(observed, running, moved=params.given_up),
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
-        _has_space((size + _LOG_BYTES) * (len(nodes) + 1) + size),
+        _has_space((size + LOG_BYTES) * (len(nodes) + 1) + size),
         drivers_work(session, machines, Needs(load_bytes=state.load_bytes)),
         finding(
             "no-other-restore", not unfinished, f"unfinished: {listed(unfinished)}", "no other restore", overridable=True

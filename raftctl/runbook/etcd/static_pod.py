@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -42,11 +43,16 @@ class StaticPod(msgspec.Struct, frozen=True):
     data_dir: str | None = None
     wal_dir: str | None = None
 
-    def words(self, verb: str, argument: str = "", reported: Manifest | None = None) -> list[str]:
-        """Return the command to run on the member's machine. `reported` is the manifest that a remote machine has sent."""
-        manifest, (data, wal) = Path(self.manifest), directories_of(reported) if reported else (self.data_dir, self.wal_dir)
-        given = {} if manifest == MANIFEST else {"MANIFEST": str(manifest), "ASIDE": str(_aside(manifest))}
-        variables = [f"{name}={value}" for name, value in (given | {"DATA_DIR": data, "WAL_DIR": wal}).items() if value]
+    def words(self, verb: str, argument: str = "", reported: Manifest | None = None, names: Sequence[str] = ()) -> list[str]:
+        """Return the command to run on the member's machine.
+
+        Args:
+            reported: The manifest that a remote machine has sent.
+            names: The variables that name the member to a remote machine.
+        """
+        data, wal = directories_of(reported) if reported else (self.data_dir, self.wal_dir)
+        variables = [*names, *manifest_variables(Path(self.manifest))]
+        variables += [f"{name}={value}" for name, value in (("DATA_DIR", data), ("WAL_DIR", wal)) if value]
         script = KUBEADM_SCRIPT.name if self.data_dir is None else str(KUBEADM_SCRIPT)
         return [*["env"] * bool(variables), *variables, "sh", script, verb, *filter(None, [argument])]
 
@@ -59,6 +65,11 @@ class StaticPod(msgspec.Struct, frozen=True):
     def over_ssh(self, words: list[str]) -> str:
         """Return what a person types on this machine to run a command on the member's machine."""
         return shlex.join(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
+
+
+def manifest_variables(manifest: Path) -> list[str]:
+    """Return the variables with which `kubeadm.sh` finds a manifest."""
+    return [] if manifest == MANIFEST else [f"MANIFEST={manifest}", f"ASIDE={_aside(manifest)}"]
 
 
 def manifest_of(session: Session) -> Path:

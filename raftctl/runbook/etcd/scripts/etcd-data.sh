@@ -1,12 +1,36 @@
 #!/bin/sh
-# Exchanges the data of a stopped member of etcd, for: raftctl backup restore
+# What the scripts for members of etcd share: it identifies a member, checks its disk, and exchanges its data.
 #
+#   etcd-data.sh identify NAME < OPTIONS                     fails if RAFTCTL_MEMBER_NAME and _URL mean another member
 #   etcd-data.sh check - DATA-DIR [WAL-DIR]                  changes nothing, and reports to raftctl
 #   etcd-data.sh load RETIRED DATA-DIR [WAL-DIR] < ARCHIVE   renames `member` to RETIRED, and unpacks the new one
 #   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that
 #
 # Nothing is deleted. A repeated load changes nothing: by then the member may have voted.
 set -eu
+
+# The peer URL decides, because a snapshot may lack the names. The cluster may list another peer URL than the
+# options do, so the name is enough on the right host. A value with a variable in it is unknown.
+if [ "${1:-}" = identify ]; then
+  name=${2:-} meant=${RAFTCTL_MEMBER_NAME:-} url=${RAFTCTL_MEMBER_URL:-}
+  urls=$(grep -v '^ *#' | tr '\r\n' '  ' | grep -aoiE "advertise.(peer|client).urls[^/]{1,40}//[^\"' ]+" |
+    grep -aoE '[a-z]+://[^,]+' | grep -vF '$' | paste -sd , -)
+  host=${url#*//}
+  host=${host:+${host%:*}:}
+  is_meant=no
+  if [ -z "$meant" ] || [ "$name" = "$meant" ]; then
+    case $urls in "" | *"//$host"*) is_meant=yes ;; esac
+  fi
+  case ,$urls, in *",${url:-none},"*) is_meant=yes ;; esac
+  if [ $is_meant = no ]; then
+    echo "this machine has ${name:-an unknown member}${urls:+ at $urls}, not $meant${url:+ at $url}" >&2
+    exit 1
+  fi
+  [ -z "$name" ] || echo "raftctl: name=$name"
+  [ -z "$urls" ] || echo "raftctl: urls=$urls"
+  exit 0
+fi
+
 usage="usage: $0 check | load | restore RETIRED DATA-DIR [WAL-DIR]"
 verb=${1:?$usage} retired=${2:?$usage} data=${3:?$usage} wal=${4:-}
 
@@ -47,6 +71,7 @@ if [ "$verb" = check ]; then
     command -v "$tool" > /dev/null || echo "raftctl: cannot-load=there is no $tool"
   done
   df -Pk "$(nearest "$data")" | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
+  [ -z "$wal" ] || df -Pk "$(nearest "$wal")" | awk 'NR == 2 { print "raftctl: wal-free-kib=" $(NF - 2) }'
   exit 0
 fi
 

@@ -1,17 +1,9 @@
 #!/bin/sh
 # Stops, empties and starts a member of etcd that the kubelet runs as a static pod, for:
-# raftctl rejoin-node N. The driver kubeadm runs it on its own machine; to reach the others too:
+# raftctl rejoin-node N. The driver kubeadm runs it on its own machine.
 #
-#   [contexts.cp.nodes.1]
-#   driver = "command"
-#   check = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member check"
-#   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
-#   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
-#   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
-#   load = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member load {retired}"
-#   restore = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member restore {retired}"
-#
-# The last two are for raftctl backup restore, and need etcd-data.sh beside this script.
+# The driver ssh sends this script by itself. For the driver command, install it with etcd-data.sh beside it, as
+# docs/etcd-reference.md shows. With RAFTCTL_MEMBER_NAME, every verb refuses on the machine of another member.
 #
 # This script edits no manifest. `check` and `stop` send the manifest to raftctl in a line of their
 # output, and `start` of an empty member reads the edited one from standard input, after a line with
@@ -118,6 +110,10 @@ esac
 pod=$MANIFEST
 [ -e "$pod" ] || pod=$ASIDE
 [ -e "$pod" ] || fail "there is no $MANIFEST"
+if [ -n "${RAFTCTL_MEMBER_NAME:-}" ]; then
+  name=$(sed -nE "s/^[^#]*--name=([^]\"',[:space:]]+).*/\1/p" "$pod" | head -n 1)
+  sh "$exchange" identify "$name" < "$pod" > /dev/null
+fi
 data=${DATA_DIR:-$(mounted data-dir)}
 wal=${WAL_DIR:-$(mounted wal-dir)}
 
@@ -127,6 +123,7 @@ check)
   need_no_copy
   if [ ! -e "$exchange" ]; then
     echo "raftctl: cannot-load=there is no $exchange"
+    df -Pk "$data" 2> /dev/null | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
   elif [ "$data" != "?" ] && [ "$wal" != "?" ]; then
     sh "$exchange" check - "$data" "$wal"
   fi

@@ -1,0 +1,59 @@
+"""Undoes a stop after which another member falls silent, on both engines.
+
+A command with a wrong host stops a healthy member. If the intended member is dead, that stop even looks like a
+success. So the other members are watched too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from raftctl.advice import Advice, see
+from raftctl.cluster.observation import Absence
+from raftctl.errors import CtlError, ignoring
+from raftctl.runbook.drivers.interface import START_STOP_S
+from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
+from raftctl.runbook.framework import Run
+from raftctl.text import node_list
+
+
+@contextmanager
+def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Iterator[Callable[[], None]]:
+    """Watch the other members during the stop of `node`. Yield the check, which also runs however the stop ends.
+
+    Args:
+        start: Runs the command `start` of a node. A silent member's own command is tried first, because the
+            command of `node` may reach the right machine, and start a member that did not run. If a start
+            fails, the member's machine is probably off, so nothing more is tried.
+
+    Raises:
+        CtlError: `command_failed` if a member fell silent, even if it is back.
+    """
+    before = run.client.observe()
+    watched = [other for other in before.membership.members if other != node and before.runs(other)]
+
+    def silent_among(nodes: list[int]) -> list[int]:
+        observed = run.client.observe(full_timeout_for=nodes)
+        return [other for other in nodes if observed.absence(other) in {Absence.SILENT, Absence.DOWN}]
+
+    def check() -> None:
+        silent = watched
+        for _ in range(POLLS_UNTIL_DOWN):
+            if not (silent := silent_among(silent)):
+                return
+        watched.clear()
+        run.note(message := f"{node_list(silent)} fell silent after the stop of node {node}")
+        with ignoring("command_failed", "config"):
+            for one in [*(other for other in silent if run.session.settings.node(other).stop), node]:
+                if silent_among(silent):
+                    start(one)
+                    with ignoring("not_observed"):
+                        run.wait(lambda: not silent_among(silent), START_STOP_S, message)
+        hint = Advice(f"check which machine the commands of node {node} reach", see("status"))
+        raise CtlError("command_failed", f"{message}, and {'stayed so' if silent_among(silent) else 'came back'}", hint=hint)
+
+    try:
+        yield check
+    finally:
+        check()

@@ -1,0 +1,111 @@
+"""The shipped scripts for members of etcd, and the driver `ssh` that sends them. Each obeys only for its own member."""
+
+from __future__ import annotations
+
+import fcntl
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+import yaml
+
+from raftctl.client.etcd.messages import Place
+from raftctl.config.manifest import Manifest
+from raftctl.deadline import poll
+from raftctl.errors import CtlError
+from raftctl.runbook.etcd.local_driver import MemberProcess, joining
+from raftctl.runbook.etcd.machine import Machine
+from raftctl.runbook.etcd.machine_report import MachineReport, Needs
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
+from tests.raftctl import fake_ssh
+from tests.raftctl.test_etcd_manifest import MEMBERS, pod
+
+pytestmark = pytest.mark.slow
+URL, OTHER_URL = "https://127.0.0.1:2380", "https://127.0.0.11:2380"
+SESSION = SimpleNamespace(settings=SimpleNamespace(context=None))
+
+
+@pytest.fixture(params=["systemd", "kubeadm", "docker"])
+def manager(request, tmp_path, monkeypatch):
+    """The service manager of a machine that has the member cp1. The file `calls` appears if the manager has to act."""
+    fake_ssh.install(tmp_path / "bin", monkeypatch)
+    for name in ("systemctl", "docker", "crictl"):
+        fake_ssh.program(tmp_path / "bin", name, f"case $1 in show | version | ps) ;; *) touch {tmp_path}/calls ;; esac")
+    (tmp_path / "etcd/member/snap").mkdir(parents=True)
+    (tmp_path / "etcd/member/snap/db").touch()
+    paths = {"ENV_FILE": "systemd", "MANIFEST": "kubeadm", "OPTIONS_FILE": "docker", "ASIDE": "aside", "DATA_DIR": "etcd"}
+    for variable, name in paths.items():
+        monkeypatch.setenv(variable, str(tmp_path / name))
+    texts = {
+        "systemd": f'ETCD_NAME="cp1"\nETCD_INITIAL_ADVERTISE_PEER_URLS="{URL}"\n',
+        "kubeadm": yaml.safe_dump(pod(tmp_path, f"--initial-advertise-peer-urls={URL}")),
+        "docker": f'IMAGE=etcd\nRUN_OPTIONS=\nETCD_OPTIONS="--name cp1 --initial-advertise-peer-urls {URL}"\n',
+    }
+    (tmp_path / request.param).write_text(texts[request.param])
+    return request.param
+
+
+def member(name="cp1", url=URL):
+    return Machine(1, "ssh", Place(name, "a", url, ""), None, None)
+
+
+def over_ssh(machine, verb):
+    words = machine.words(SESSION, verb, {"retired": "retired-1", "initial_cluster": MEMBERS})
+    return MachineReport(machine.run(words, verb, 120.0, poll, lambda _line: None), 1)
+
+
+@pytest.mark.parametrize(("name", "url"), [("cp2", OTHER_URL), ("cp1", OTHER_URL), ("cp2", "https://127.0.0.1:238")])
+def test_no_verb_acts_on_the_machine_of_another_member(manager, tmp_path, name, url):
+    before = {*tmp_path.rglob("*")}
+    for verb in ("check", "stop", "wipe", "start", "load", "restore"):
+        with pytest.raises(CtlError, match="this machine has cp1"):
+            over_ssh(member(name, url), verb)
+    assert {*tmp_path.rglob("*")} == before
+
+
+@pytest.mark.parametrize(("name", "url"), [("cp1", URL), ("127.0.0.1", URL), ("cp1", "http://127.0.0.1:2381")])
+def test_a_member_is_known_by_its_peer_url_or_by_its_name_and_host(manager, name, url):
+    member(name, url).judge(over_ssh(member(name, url), "check"), Needs(load_bytes=1))
+
+
+@pytest.mark.parametrize("needs", [Needs(), Needs(wipes=True), Needs(load_bytes=1)])
+def test_a_check_that_names_no_member_shows_the_wrong_machine(manager, needs):
+    output = subprocess.check_output(["sh", DATA_SCRIPT.with_name(f"{manager}.sh"), "check"], text=True)
+    member().judge(MachineReport(output, 1), needs)
+    with pytest.raises(CtlError, match="machine of cp1"):
+        member("cp2", OTHER_URL).judge(MachineReport(output, 1), needs)
+
+
+def test_a_rebuild_needs_room_beside_the_old_data(manager):
+    with pytest.raises(CtlError, match="data disk"):
+        member().judge(over_ssh(member(), "check"), Needs(wipes=True, join_bytes=1 << 60))
+
+
+def test_a_log_on_another_disk_needs_room_too():
+    with pytest.raises(CtlError, match="log disk"):
+        member().judge(MachineReport("raftctl: wal-free-kib=100000", 1), Needs(wipes=True, join_bytes=1 << 30))
+
+
+def test_the_data_of_a_running_member_is_not_wiped(manager, tmp_path):
+    over_ssh(member(), "stop")
+    with (tmp_path / "etcd/member/snap/db").open() as database:
+        fcntl.flock(database, fcntl.LOCK_EX)
+        with pytest.raises(CtlError, match="etcd is running"):
+            over_ssh(member(), "wipe")
+
+
+@pytest.mark.parametrize("manager", ["systemd"], indirect=True)
+@pytest.mark.parametrize("line", ["ETCD_DISCOVERY_ENDPOINTS=a:1", 'DAEMON_ARGS="--discovery-srv a"'])
+def test_a_service_that_uses_discovery_is_restarted_but_not_rebuilt(manager, tmp_path, line):
+    (tmp_path / manager).write_text(text := f"ETCD_NAME=cp1\n{line}\n")
+    with pytest.raises(CtlError, match="could not join"):
+        member().judge(over_ssh(member(), "check"), Needs(wipes=True))
+    over_ssh(member(), "start")
+    assert (tmp_path / manager).read_text() == text
+
+
+def test_no_member_joins_with_discovery():
+    with pytest.raises(CtlError, match="--discovery-endpoints"):
+        Manifest(yaml.safe_dump(pod("/", "--discovery-endpoints=a:1")).encode(), "etcd.yaml").joining(MEMBERS)
+    process = MemberProcess(["etcd", "--discovery-endpoints=a:1"], "/", {"ETCD_DISCOVERY_TOKEN": "t"})
+    assert "discovery" not in repr(joining(process, MEMBERS)).lower()
