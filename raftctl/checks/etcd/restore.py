@@ -24,9 +24,8 @@ def quorum_lost(observed: Observation) -> Finding:
     quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
     measured = f"{quorum.reachable} of {quorum.voters} voters answer"
     if quorum.reached:
-        return finding(
-            "quorum-lost", False, measured, wanted, hint=Advice("to see which members need a rebuild", Command("doctor"))
-        )
+        hint = Advice("to see which members need a rebuild", Command("doctor"))
+        return finding("quorum-lost", False, measured, wanted, hint=hint)
     if observed.doubt_of_lost_quorum or not quorum.is_lost:
         return unknown("quorum-lost", observed.doubt_of_lost_quorum or measured, wanted, hint=see("status"))
     return finding("quorum-lost", True, measured, wanted)
@@ -37,19 +36,12 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
     the old cluster.
     """
     keep = Advice("to keep the old cluster", Command("runs abort", run_id)) if can_undo else None
-    hint = Advice(
-        keep, "to discard the writes of the old cluster", Command("runs resume", run_id, override="old-cluster-stopped")
-    )
+    resume = Command("runs resume", run_id, override="old-cluster-stopped")
+    hint = Advice(keep, "to discard the writes of the old cluster", resume)
     back = f"the old cluster came back on {node_list(returned)}, and may have acknowledged writes"
+    measured = back if returned else "the old cluster has not answered since the stop"
     wanted = "the old cluster stays stopped"
-    return finding(
-        "old-cluster-stopped",
-        not returned,
-        back if returned else "the old cluster has not answered since the stop",
-        wanted,
-        hint=hint,
-        overridable=True,
-    )
+    return finding("old-cluster-stopped", not returned, measured, wanted, hint=hint, overridable=True)
 
 
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
@@ -74,9 +66,8 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
         "to replace its data, add --override members-known",
     )
     if mute:
-        return unknown(
-            "members-known", f"a process listens at {listed(mute)}, but does not answer", wanted, hint=hint, overridable=True
-        )
+        why = f"a process listens at {listed(mute)}, but does not answer"
+        return unknown("members-known", why, wanted, hint=hint, overridable=True)
     return finding("members-known", True, f"running members: {listed(listening)}", wanted, overridable=True)
 
 
@@ -85,11 +76,8 @@ def left_out_stopped(listening: Mapping[int, str]) -> Finding:
 
     `listening` has those of the addresses at which something does run.
     """
-    measured = (
-        listed(f"node {node} runs at {url}" for node, url in listening.items())
-        if listening
-        else "no excluded member is running"
-    )
+    running = [f"node {node} runs at {url}" for node, url in listening.items()]
+    measured = listed(running) if running else "no excluded member is running"
     wanted, hint = "every member that is left out or moved is stopped", "stop that member, or include it with --member"
     return finding("left-out-stopped", not listening, measured, wanted, hint=hint)
 
@@ -130,18 +118,10 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hin
     wanted = "etcdutl has the members' minor version, or 3.5 for members of 3.4"
     # A restore must be possible even if no member answers.
     verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
-    return [
-        Finding(
-            rule="etcdutl-fits", verdict=verdict, measured=measured, threshold=wanted, hint=Advice(hint), overridable=True
-        ),
-        finding(
-            "revision-bumped",
-            bumps,
-            f"etcdutl {version} can raise the revision"
-            if bumps
-            else f"etcdutl {version} cannot raise the revision, so {goes_back}",
-            "etcdutl has --bump-revision",
-            hint=Advice(hint, "or restart every client afterwards, and add --override revision-bumped"),
-            overridable=True,
-        ),
-    ]
+    fit = Finding(
+        rule="etcdutl-fits", verdict=verdict, measured=measured, threshold=wanted, hint=Advice(hint), overridable=True
+    )
+    ability = "can raise the revision" if bumps else f"cannot raise the revision, so {goes_back}"
+    measured, wanted = f"etcdutl {version} {ability}", "etcdutl has --bump-revision"
+    instead = Advice(hint, "or restart every client afterwards, and add --override revision-bumped")
+    return [fit, finding("revision-bumped", bumps, measured, wanted, hint=instead, overridable=True)]

@@ -273,11 +273,9 @@ class LocalMember:
         Raises:
             CtlError: `command_failed` if the process has exited.
         """
-        if self._started is not None and self._started.poll() is not None:
+        if self._started is not None and (status := self._started.poll()) is not None:
             tail = last_lines(self.log.read_text("utf-8", "replace"))
-            raise CtlError(
-                "command_failed", f"etcd exited with status {self._started.returncode}{tail}", hint=f"log: {self.log}"
-            )
+            raise CtlError("command_failed", f"etcd exited with status {status}{tail}", hint=f"log: {self.log}")
 
     @property
     def log(self) -> Path:

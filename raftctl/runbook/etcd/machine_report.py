@@ -40,9 +40,8 @@ class Needs(msgspec.Struct, frozen=True):
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
         without = "to restore without a machine that is off, name the other members with --member NAME"
-        return Advice(
-            "repair that machine, or correct its commands in the context", None if self.load_bytes is None else without
-        )
+        repair = "repair that machine, or correct its driver in the context"
+        return Advice(repair, None if self.load_bytes is None else without)
 
 
 class MachineReport:

@@ -105,13 +105,9 @@ class EtcdRejoin(Runbook):
         state, name = state_of(progress.facts, EtcdRejoinState), session.settings.node(self.node).member
         if name not in {None, state.name}:
             place = f"contexts.{session.settings.context_name}.nodes"
-            raise CtlError(
-                "refused",
-                printable(
-                    f"an unfinished run rebuilds {state.name} as node {self.node}, but in this context node {self.node} is {name}"
-                ),
-                hint=printable(f'use the same node numbers as that run: member = "{state.name}" in [{place}.{self.node}]'),
-            )
+            message = f"an unfinished run rebuilds {state.name} as node {self.node}, which is {name} in this context"
+            hint = f'use the same node numbers as that run: member = "{state.name}" in [{place}.{self.node}]'
+            raise CtlError("refused", printable(message), hint=printable(hint))
         locate(session, state, self.node, self.params.driver, state.place)
         return msgspec.structs.replace(progress, facts=facts_of(state))
 
@@ -195,12 +191,10 @@ class EtcdRejoin(Runbook):
         if not members:
             return unknown(rule, "no member answers", wanted, hint=see("doctor"))
         others = [one for one in members if one.name and state.has_url(one) and not (state.is_old(one) or state.is_new(one))]
-        measured = (
-            f"{printable(state.name)} was rebuilt meanwhile and has the id {others[0].id:x}, so its data is kept"
-            if others
-            else "the member was not rebuilt meanwhile"
-        )
-        return finding(rule, not others, measured, wanted, hint=Advice("to check it", Command("verify digest")))
+        if not others:
+            return finding(rule, True, "the member was not rebuilt meanwhile", wanted)
+        measured = f"{printable(state.name)} was rebuilt meanwhile and has the id {others[0].id:x}, so its data is kept"
+        return finding(rule, False, measured, wanted, hint=Advice("to check it", Command("verify digest")))
 
     def _prepare(self, run: Run) -> str:
         self._driver(run).try_typed()
@@ -295,9 +289,8 @@ class EtcdRejoin(Runbook):
             driver.stop()  # the script of a static pod reports its manifest
 
     def _catch_up(self, run: Run) -> str:
-        return (
-            f"node {self.node} is a voter, {membership.catch_up(run, self.state, self.params.timeout_s)[1]} entries behind"
-        )
+        _node, lag = membership.catch_up(run, self.state, self.params.timeout_s)
+        return f"node {self.node} is a voter, {lag} entries behind"
 
     def _prove(self, run: Run) -> str:
         self.state.hash, summary = membership.prove_equal(run, [self.node])

@@ -61,10 +61,8 @@ class EtcdReplace(Runbook):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old, (name, url) = self.params.old, parse_member(self.params.new)
         findings = membership.rules_before_removal(session, observed, old, lock_holder)
-        has_alarm = any(
-            alarm.node == old or alarm.code == "corrupt" for status in observed.of_members for alarm in status.alarms
-        )
-        old_first = has_alarm or observed.status(old) is None
+        alarms = [alarm for status in observed.of_members for alarm in status.alarms]
+        old_first = observed.status(old) is None or any(alarm.node == old or alarm.code == "corrupt" for alarm in alarms)
         names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
         state = EtcdReplaceState(cluster=observed.cluster, old_first=old_first, name=name, peer_url=url)
         state.as_learner = not old_first or len(observed.membership.voters) % 2 == 0
@@ -74,15 +72,12 @@ class EtcdReplace(Runbook):
             is_url_free |= old_first and not member.name and url in member.peer_urls  # rejoin-node needs a name
         leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
         is_free = is_url_free and name not in names
-        return Plan(
-            what=f"replace node {old} of cluster {observed.cluster} with {name}",
-            findings=[
-                *findings,
-                finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL"),
-            ],
-            steps=[*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"],
-            state=state,
+        findings.append(
+            finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL")
         )
+        steps = [*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"]
+        what = f"replace node {old} of cluster {observed.cluster} with {name}"
+        return Plan(what=what, findings=findings, steps=steps, state=state)
 
     def steps(self) -> Sequence[Step]:
         state = self.state
@@ -121,10 +116,8 @@ class EtcdReplace(Runbook):
     def _start(self, run: Run) -> str:
         """Ask a person to start the new member. The member counts as started once it has published its name."""
         client, state, limit_s = run.session.etcd, self.state, self.params.timeout_s
-        initial = initial_cluster_of(client.members(), {int(state.new_id, 16): state.name})
-        run.output.say(
-            f"please start {state.name} with an empty data directory and these options: {options_to_join(state.name, initial)}"
-        )
+        options = options_to_join(state.name, initial_cluster_of(client.members(), {int(state.new_id, 16): state.name}))
+        run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
 
         def has_started(_observed: Observation) -> bool:

@@ -239,7 +239,8 @@ class EtcdRestore(Runbook):
             self._act(run, node, "stop", "stop it, and keep it stopped")
         self._await(run, "stopped", asked, lambda: [*listening({node: members[node] for node in asked})], guarded=True)
         stop(node for node in driven if node in running)
-        self._await(run, "stopped", driven, lambda: [*listening(members)], polls=POLLS_UNTIL_DOWN)
+        for _ in range(POLLS_UNTIL_DOWN):
+            self._await(run, "stopped", driven, lambda: [*listening(members)])
         run.session.etcd.log_out()
         sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
         sightings.seen(run.run_id)
@@ -288,11 +289,8 @@ class EtcdRestore(Runbook):
         state.hash, summary = prove_equal(run, [*client.listed_members()])
         state.revision_now = min((status.etcd.revision for status in client.observe().statuses if status.etcd), default=0)
         if state.revision_now < state.revision:
-            raise CtlError(
-                "needs_attention",
-                f"the revision is {state.revision_now} instead of {state.revision}",
-                hint="restart every client",
-            )
+            message = f"the revision is {state.revision_now} instead of {state.revision}"
+            raise CtlError("needs_attention", message, hint="restart every client")
         _clean_up(run)
         return summary
 
@@ -353,19 +351,15 @@ class EtcdRestore(Runbook):
         loaded, ran = touched if run.has_begun("load") else [], {*state.running, *self._returned(run, old)}
         typed = [node for node in self._nodes if node not in driven and node not in old]
         asked = typed if run.has_begun("start") else []
-        stopped = [
-            node for node in typed if node in ran and (node in asked or not self._driver(run, node).machine.listens())
-        ]
+        stopped = [node for node in typed if node in asked or not self._driver(run, node).machine.listens()]
+        to_start = [node for node in (*touched, *stopped) if node in ran]
         members = self._members(*self.params.left_out.values())
         failed: dict[int, CtlError] = {}
         phases: list[tuple[list[int], Callable[[int], object]]] = [
             (loaded, lambda node: self._driver(run, node).stop()),
             (loaded, lambda node: self._act(run, node, "restore")),
             (asked, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
-            (
-                [node for node in (*touched, *stopped) if node in ran],
-                lambda node: self._driver(run, node).start_as_before(members),
-            ),
+            (to_start, lambda node: self._driver(run, node).start_as_before(members)),
         ]
         for nodes, act in phases:
             for node in [node for node in nodes if node not in failed]:
@@ -379,13 +373,12 @@ class EtcdRestore(Runbook):
         state.back = [*state.back, *(node for node in touched if node not in failed)]
         run.save()
         if state.backup:  # without a quorum, a restarted member cannot send another snapshot
-            run.output.note(
-                Advice("      the snapshot from step 1 is kept; to restore it", Command("backup restore", state.backup))
-            )
+            restore = Command("backup restore", state.backup)
+            run.output.note(Advice("      the snapshot from step 1 is kept; to restore it", restore))
         if failed:
             reasons = "; ".join(error.message for error in failed.values())
             raise CtlError("command_failed", f"{node_list(sorted(failed), 'was', 'were')} not rolled back: {reasons}")
-        if asked := sorted({*asked, *stopped}):
+        if asked := sorted({*asked, *ran.intersection(stopped)}):
             run.output.warn(f"to finish the rollback of {node_list(asked)}, follow the instructions above")
             run.session.exit_code = ExitCode.DEGRADED
 
@@ -417,28 +410,19 @@ class EtcdRestore(Runbook):
         return [node for node in self._nodes if not self._driver(run, node).machine.asks]
 
     def _await(
-        self,
-        run: Run,
-        state: str,
-        nodes: list[int],
-        missing: Callable[[], list[int]],
-        *,
-        polls: int = 1,
-        guarded: bool = False,
+        self, run: Run, state: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
     ) -> None:
-        """Wait for `nodes` until `missing` returns no node in `polls` consecutive polls.
+        """Wait for `nodes` until `missing` returns no node.
 
         While a person has to act, neither the time limit nor Ctrl-C undoes the run. `guarded` is as for
         `Run.poll`.
         """
-        again, count, driven = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded), 0, {*self._driven(run)}
+        again, driven = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded), {*self._driven(run)}
+        limit, resume = human_seconds(self.params.timeout_s), Command("runs resume", run.run_id)
         try:
             if {*nodes} - driven:
-                limit = human_seconds(self.params.timeout_s)
-                run.output.say(
-                    Advice(f"waiting up to {limit}", "to continue after Ctrl-C", Command("runs resume", run.run_id))
-                )
-            while (count := 0 if (nodes := missing()) else count + 1) < polls and again():
+                run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
+            while (nodes := missing()) and again():
                 pass
         except KeyboardInterrupt:
             if {*nodes} <= driven:
@@ -446,7 +430,7 @@ class EtcdRestore(Runbook):
         if nodes:
             message = f"{node_list(nodes, 'is', 'are')} not {state}"
             if {*nodes} <= driven:
-                raise CtlError("not_observed", f"{message} after {human_seconds(self.params.timeout_s)}", hint=READ_THE_LOG)
+                raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
 
     def _clusters(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
@@ -519,11 +503,8 @@ class EtcdRestore(Runbook):
         return {"cluster_id": self._cluster_id} | known | more | {"left_out": sorted(self.params.given_up)}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        clients = (
-            "need no restart, because their watches end and they reload their keys"
-            if data["bumped"]
-            else "RESTART ALL OF THEM: the revision went back"
-        )
+        reload = "need no restart, because their watches end and they reload their keys"
+        clients = reload if data["bumped"] else "RESTART ALL OF THEM: the revision went back"
         return [
             f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}. All members have the same data.",
             f"  id:        {data['cluster_id']}",

@@ -222,20 +222,15 @@ def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> l
     if file is None:
         notes.append(f"writes after revision {present} are lost, even if the other members acknowledged them")
     else:
-        notes.append(
-            f"every write after revision {file.revision} is lost"
-            + f" (the cluster is at revision {present})" * bool(present)
-        )
+        now = f" (the cluster is at revision {present})" if present else ""
+        notes.append(f"every write after revision {file.revision} is lost{now}")
         if observed.quorum.is_lost and present > file.revision:
             notes.append("a survivor has newer data: to keep it, use --from-survivor instead of the file")
     if silent := [node for node in sorted(params.members) if observed.status(node) is None]:
-        notes.append(
-            Advice(
-                f"{node_list(silent, 'is', 'are')} unreachable, and may have newer data",
-                "if a member is only stopped or cut off, bring it back instead of restoring",
-                "to restore without a machine, name the other members with --member NAME",
-            )
-        )
+        unreachable = f"{node_list(silent, 'is', 'are')} unreachable, and may have newer data"
+        instead = "if a member is only stopped or cut off, bring it back instead of restoring"
+        without = "to restore without a machine, name the other members with --member NAME"
+        notes.append(Advice(unreachable, instead, without))
     notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
     if left:
         notes.append(never_start(left))
