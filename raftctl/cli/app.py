@@ -15,7 +15,7 @@ from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
-from raftctl.commands.options import NODE_OPTION, flags_only, with_session
+from raftctl.commands.options import NODE_OPTION, argument, flags_only, with_session
 from raftctl.commands.version import version as print_version
 from raftctl.config.settings import Flags
 from raftctl.errors import usage
@@ -142,9 +142,9 @@ def _help(
     typer_context: typer.Context,
     command: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="[COMMAND...]",
-            help="A command, or a topic: commands, options, exit-codes, json, or cli for everything.",
+        argument(
+            "[COMMAND...]",
+            "A command, or a topic: commands, options, exit-codes, json, or cli for everything.",
             autocompletion=_complete_help,
         ),
     ] = None,

@@ -8,7 +8,6 @@ import sys
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
-import typer
 
 from raft_engine.common.backup_record import BackupRecord
 from raft_engine.common.paths import is_pipe
@@ -25,7 +24,7 @@ from raftctl.advice import DIR, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.etcd import verify_snapshot
-from raftctl.commands.options import BackupArgument, after_option, node_option
+from raftctl.commands.options import BackupArgument, argument, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -65,29 +64,19 @@ _KINDS: Final = {
 @timeout_means(_SAVE_WITHIN_S)
 def save(
     session: Session,
-    target: Annotated[
-        str, typer.Argument(metavar="FILE|DIR|-", help="A file, a directory for dated files, or - for stdout.")
-    ],
+    target: Annotated[str, argument("FILE|DIR|-", "A file, a directory for dated files, or - for stdout.")],
     node: Annotated[int | None, node_option("Node to back up; default: an up-to-date follower.")] = None,
-    keep: Annotated[
-        int | None, typer.Option("--keep", min=1, metavar="N", help="Keep only the latest N backups in DIR.")
-    ] = None,
+    keep: Annotated[int | None, option("--keep N", "Keep only the latest N backups in DIR.", min=1)] = None,
     keep_within: Annotated[
-        str | None,
-        typer.Option(
-            "--keep-within",
-            metavar="TIME",
-            help="Delete backups older than TIME, but never the N latest that --keep keeps.",
-        ),
+        str | None, option("--keep-within TIME", "Delete backups older than TIME, but never the N latest that --keep keeps.")
     ] = None,
     forget: Annotated[
-        str | None,
-        typer.Option("--forget", metavar="CLUSTER-ID", help="Also delete the backups of this earlier cluster in DIR."),
+        str | None, option("--forget CLUSTER-ID", "Also delete the backups of this earlier cluster in DIR.")
     ] = None,
-    stale: Annotated[bool, typer.Option("--stale", help="Save the data of one node, even without a quorum.")] = False,
-    compare: Annotated[bool, typer.Option("--compare", help="First check that all nodes hold the same data.")] = False,
+    stale: Annotated[bool, option("--stale", "Save the data of one node, even without a quorum.")] = False,
+    compare: Annotated[bool, option("--compare", "First check that all nodes hold the same data.")] = False,
     skip_damaged: Annotated[
-        bool, typer.Option("--skip-damaged", help="Save one node's data like --stale, but leave out damaged keys.")
+        bool, option("--skip-damaged", "Save one node's data like --stale, but leave out damaged keys.")
     ] = False,
 ) -> None:
     """Save a backup of the cluster and verify it.
@@ -104,13 +93,13 @@ def save(
     if is_stdout and sys.stdout.isatty():
         raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
     place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
-    for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
+    for flag, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):
             raise usage(
-                f"{option} needs a directory, but {'- is a pipe' if is_stdout else f'{target} is not one'}", _ONLY_FOR_FILES
+                f"{flag} needs a directory, but {'- is a pipe' if is_stdout else f'{target} is not one'}", _ONLY_FOR_FILES
             )
         if value is not None and skip_damaged:
-            raise usage(f"{option} deletes backups, so it cannot be combined with --skip-damaged")
+            raise usage(f"{flag} deletes backups, so it cannot be combined with --skip-damaged")
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not a cluster id", "give at least the first 8 hex digits of the id")
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
@@ -207,7 +196,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
 def verify(
     session: Session,
     file: BackupArgument,
-    record: Annotated[bool, typer.Option("--record", help="Record this file in the cluster as its last backup.")] = False,
+    record: Annotated[bool, option("--record", "Record this file in the cluster as its last backup.")] = False,
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
@@ -244,8 +233,8 @@ def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:
 def list_keys(
     session: Session,
     file: BackupArgument,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Show only keys with this prefix.")] = "",
-    after: Annotated[int, after_option(help="Show only writes after this revision.")] = 0,
+    prefix: Annotated[str, argument("[PREFIX]", "Show only keys with this prefix.")] = "",
+    after: Annotated[int, option("--after REVISION", "Show only writes after this revision.", min=0)] = 0,
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
     wanted = typed_bytes(prefix)
@@ -292,7 +281,7 @@ def _shown(key: bytes) -> str:
 def get(
     session: Session,
     file: BackupArgument,
-    key: Annotated[str, typer.Argument(metavar="KEY")],
+    key: Annotated[str, argument("KEY")],
 ) -> None:
     """Print one value from a backup. Needs no cluster.
 
@@ -331,10 +320,9 @@ def status(
     session: Session,
     max_age: Annotated[
         str | None,
-        typer.Option(
-            "--max-age",
-            metavar="TIME",
-            help="Exit with code 10 if the last backup is older than TIME; default: the context's backup-max-age.",
+        option(
+            "--max-age TIME",
+            "Exit with code 10 if the last backup is older than TIME; default: the context's backup-max-age.",
         ),
     ] = None,
 ) -> None:

@@ -5,15 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import choose_context, plan_restore, upload_backup
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, HOST, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
-from raftctl.commands.options import driver_option, member_option
+from raftctl.commands.options import argument, option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import usage
@@ -30,21 +28,18 @@ _CATCH_UP_S: Final = 900.0
 @timeout_means(_CATCH_UP_S, "How long to wait for the upload and for the nodes to catch up")
 def restore(
     session: Session,
-    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The backup file.")] = None,
+    file: Annotated[Path | None, argument("FILE", "The backup file.")] = None,
     member: Annotated[
         list[str] | None,
-        member_option(help="URL of an empty node, or ID=RAFT,URL; repeatable. The backup is sent to the first node."),
+        option("--member URL", "URL of an empty node, or ID=RAFT,URL; repeatable. The backup is sent to the first node."),
     ] = None,
     from_survivor: Annotated[
-        bool, typer.Option("--from-survivor", help="On etcd: after a lost quorum, restore from a surviving member.")
+        bool, option("--from-survivor", "On etcd: after a lost quorum, restore from a surviving member.")
     ] = False,
-    driver: Annotated[str | None, driver_option(help="On etcd: how to stop and start the members.")] = None,
-    etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: the path of etcdutl.")] = None,
+    driver: Annotated[str | None, option("--driver DRIVER", "On etcd: how to stop and start the members.")] = None,
+    etcdutl: Annotated[Path | None, option("--etcdutl FILE", "On etcd: the path of etcdutl.")] = None,
     bump_revision: Annotated[
-        int | None,
-        typer.Option(
-            "--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: number to add to the highest known revision."
-        ),
+        int | None, option("--bump-revision N", "On etcd: number to add to the highest known revision.", min=1, max=1 << 60)
     ] = None,
 ) -> None:
     """Create a new cluster from a backup, on empty nodes.

@@ -6,15 +6,13 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.backup_file import BackupFile, opened
 from raftctl.actions.backup_history import history_of
 from raftctl.actions.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
 from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
 from raftctl.advice import Labelled
-from raftctl.commands.options import BackupArgument, after_option
+from raftctl.commands.options import BackupArgument, option
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
@@ -27,22 +25,15 @@ _EACH_TRIED_FOR_S: Final = 10.0
 def restore_keys(
     session: Session,
     file: BackupArgument,
-    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Restore the keys with this prefix.")] = None,
-    only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
-    every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
-    delete_newer: Annotated[
-        bool, typer.Option("--delete-newer", help="Delete selected keys that are not in the backup.")
-    ] = False,
-    after: Annotated[int | None, after_option(help="Restore only keys written after REVISION.")] = None,
-    missing: Annotated[bool, typer.Option("--missing", help="Restore only keys that are missing from the cluster.")] = False,
-    deletions: Annotated[
-        bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
-    ] = False,
+    prefix: Annotated[str | None, option("--prefix P", "Restore the keys with this prefix.")] = None,
+    only: Annotated[list[str] | None, option("--only KEY", "Restore this key; repeatable.")] = None,
+    every: Annotated[bool, option("--all", "Restore all keys.")] = False,
+    delete_newer: Annotated[bool, option("--delete-newer", "Delete selected keys that are not in the backup.")] = False,
+    after: Annotated[int | None, option("--after REVISION", "Restore only keys written after REVISION.", min=0)] = None,
+    missing: Annotated[bool, option("--missing", "Restore only keys that are missing from the cluster.")] = False,
+    deletions: Annotated[bool, option("--deletions", "With --after: also replay deletions since that revision.")] = False,
     unconfirmed: Annotated[
-        bool,
-        typer.Option(
-            "--unconfirmed", help="From a backup of a disk, also restore writes that may never have been committed."
-        ),
+        bool, option("--unconfirmed", "From a backup of a disk, also restore writes that may never have been committed.")
     ] = False,
 ) -> None:
     """Restore keys from a backup into the running cluster.

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.token_lines import TokenLine
 from raftctl.advice import NAME, Advice, Command, Placeholder
@@ -24,7 +22,7 @@ from raftctl.commands.credential_steps import (
     tell_to_deliver,
     to_apply,
 )
-from raftctl.commands.options import CertDirOption, DaysOption, RenewOption, days_option
+from raftctl.commands.options import CertDirOption, DaysOption, RenewOption, argument, option
 from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -54,13 +52,11 @@ _FILE_ENDINGS: Final = frozenset({".crt", ".cer", ".cert", ".pem", ".der", ".key
 @timeout_means(None)
 def ca(
     session: Session,
-    domain: Annotated[
-        str | None, typer.Option("--domain", metavar="NAME", help="Name of the cluster, as in node.toml.")
-    ] = None,
+    domain: Annotated[str | None, option("--domain NAME", "Name of the cluster, as in node.toml.")] = None,
     days: DaysOption = None,
     renew: RenewOption = False,
     drop_earlier: Annotated[
-        bool, typer.Option("--drop-earlier", help="Trust only the newest CA; renew all certificates first.")
+        bool, option("--drop-earlier", "Trust only the newest CA; renew all certificates first.")
     ] = False,
     directory: CertDirOption = None,
 ) -> None:
@@ -92,10 +88,8 @@ def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
 @timeout_means(None)
 def node(
     session: Session,
-    nodes: Annotated[list[str], typer.Argument(metavar="ID[=HOST,…]...", help="Node id, and the addresses of its machine.")],
-    host: Annotated[
-        list[str] | None, typer.Option("--host", metavar="HOST", help="Address to add to every certificate; repeatable.")
-    ] = None,
+    nodes: Annotated[list[str], argument("ID[=HOST,…]...", "Node id, and the addresses of its machine.")],
+    host: Annotated[list[str] | None, option("--host HOST", "Address to add to every certificate; repeatable.")] = None,
     days: DaysOption = None,
     renew: RenewOption = False,
     directory: CertDirOption = None,
@@ -156,17 +150,14 @@ def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine,
 @timeout_means(None)
 def client(
     session: Session,
-    names: Annotated[list[str], typer.Argument(metavar="NAME...", help="Name of a person or a program.")],
+    names: Annotated[list[str], argument("NAME...", "Name of a person or a program.")],
     role: Annotated[
-        str | None,
-        typer.Option(
-            "--role", metavar="ROLE", help="Role to record in the tokens file: monitor, read, write, operate or admin."
-        ),
+        str | None, option("--role ROLE", "Role to record in the tokens file: monitor, read, write, operate or admin.")
     ] = None,
     days: DaysOption = None,
     renew: RenewOption = False,
     new_id: Annotated[
-        bool, typer.Option("--new-id", help="Make a second certificate; the first stays valid until you revoke it.")
+        bool, option("--new-id", "Make a second certificate; the first stays valid until you revoke it.")
     ] = False,
     directory: CertDirOption = None,
 ) -> None:
@@ -191,10 +182,8 @@ def _role_of(folder: CertificateFolder, stem: str) -> str:
 @timeout_means(None)
 def renew(
     session: Session,
-    names: Annotated[
-        list[str] | None, typer.Argument(metavar="[NAME...]", help="A node (such as node-2) or a client; default: all.")
-    ] = None,
-    days: Annotated[int | None, days_option(help="Days of validity; default: the same as before.")] = None,
+    names: Annotated[list[str] | None, argument("[NAME...]", "A node (such as node-2) or a client; default: all.")] = None,
+    days: Annotated[int | None, option("--days N", "Days of validity; default: the same as before.", min=1)] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Renew the certificates of nodes and clients.
@@ -263,9 +252,7 @@ def show(
     session: Session,
     file: Annotated[
         str | None,
-        typer.Argument(
-            metavar="[FILE|HOST]", help="A certificate file or a node's address; default: all certificates in the directory."
-        ),
+        argument("[FILE|HOST]", "A certificate file or a node's address; default: all certificates in the directory."),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

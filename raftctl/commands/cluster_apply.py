@@ -5,12 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.advice import HOST, NAME, Advice, Command
 from raftctl.command_table import instead_on_etcd
 from raftctl.commands.credential_steps import folder_at, other_context
-from raftctl.commands.options import CertDirOption
+from raftctl.commands.options import CertDirOption, option
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, Settings
 from raftctl.credentials.folder_choice import choose_folder
@@ -29,16 +27,10 @@ _BACK_S: Final = 120.0
 @timeout_means(_BACK_S, "How long to wait for each node to come back")
 def apply(
     session: Session,
-    package: Annotated[
-        Path | None, typer.Option("--package", metavar="PATH", help="Install this wheel, or directory of wheels.")
-    ] = None,
-    backups_on: Annotated[
-        str | None, typer.Option("--backups-on", metavar="NODE", help="Run daily backups on this node, or on none.")
-    ] = None,
-    repairs_on: Annotated[
-        str | None, typer.Option("--repairs-on", metavar="NODE", help="Run automatic repairs on this node, or on none.")
-    ] = None,
-    no_init: Annotated[bool, typer.Option("--no-init", help="Leave new nodes empty, for a restore.")] = False,
+    package: Annotated[Path | None, option("--package PATH", "Install this wheel, or directory of wheels.")] = None,
+    backups_on: Annotated[str | None, option("--backups-on NODE", "Run daily backups on this node, or on none.")] = None,
+    repairs_on: Annotated[str | None, option("--repairs-on NODE", "Run automatic repairs on this node, or on none.")] = None,
+    no_init: Annotated[bool, option("--no-init", "Leave new nodes empty, for a restore.")] = False,
     directory: CertDirOption = None,
 ) -> None:
     """Install or update the nodes on their machines, over ssh.

@@ -24,14 +24,13 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
-import typer
 
 from raft_engine.common.tls import is_domain
 from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
-from raftctl.commands.options import CertDirOption, days_option
+from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.editing import add_context, change_context, check_name, use_context
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
@@ -55,16 +54,17 @@ _ANSWER_WITHIN: Final = "2s"
 @timeout_means(None)
 def new(
     session: Session,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the cluster, and of its context.")],
+    name: Annotated[str, argument("NAME", "Name of the cluster, and of its context.")],
     hosts: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[HOST...]", help="Name or address of a machine, or ID=HOST:PORT:RAFT-PORT."),
+        list[str] | None, argument("[HOST...]", "Name or address of a machine, or ID=HOST:PORT:RAFT-PORT.")
     ] = None,
-    admin: Annotated[str, typer.Option("--admin", metavar="NAME", help="Name in the admin's certificate.")] = "admin",
-    renew: Annotated[bool, typer.Option("--renew", hidden=True, help="The same as cert renew.")] = False,
+    admin: Annotated[str, option("--admin NAME", "Name in the admin's certificate.")] = "admin",
+    renew: Annotated[bool, option("--renew", "The same as cert renew.", hidden=True)] = False,
     days: Annotated[
         int | None,
-        days_option(max=36500, help="Days that the certificates are valid; default: 365 for a node, 90 for a client."),
+        option(
+            "--days N", "Days that the certificates are valid; default: 365 for a node, 90 for a client.", min=1, max=36500
+        ),
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Annotated
 
 import msgspec
-import typer
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
@@ -17,7 +16,7 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.cluster.models import ActionReply, Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
-from raftctl.commands.options import NodeOption, OnlyNodeOption, member_option
+from raftctl.commands.options import NodeOption, OnlyNodeOption, argument, option
 from raftctl.config.known_clusters import recall
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
@@ -32,9 +31,11 @@ def init(
     session: Session,
     member: Annotated[
         list[str] | None,
-        member_option(help="Management URL of a member, or ID=RAFT,URL; repeatable. Default: the nodes at the endpoints."),
+        option(
+            "--member URL", "Management URL of a member, or ID=RAFT,URL; repeatable. Default: the nodes at the endpoints."
+        ),
     ] = None,
-    abort: Annotated[bool, typer.Option("--abort", help="Cancel an init that never completed.")] = False,
+    abort: Annotated[bool, option("--abort", "Cancel an init that never completed.")] = False,
 ) -> None:
     """Form a new cluster from its initial members."""
     observed = session.observe()
@@ -180,8 +181,7 @@ def _flags_of(report: NodeReport) -> dict[str, object]:
 def runtime_config_set(
     session: Session,
     setting: Annotated[
-        list[str],
-        typer.Argument(metavar="NAME=on|off...", help="enable_tick, enable_heartbeat, enable_elect, enable_pre_vote."),
+        list[str], argument("NAME=on|off...", "enable_tick, enable_heartbeat, enable_elect, enable_pre_vote.")
     ],
     node: NodeOption = None,
 ) -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import enum
 from typing import Annotated
 
-import typer
-
 from raftctl.commands.completion_scripts import script
+from raftctl.commands.options import argument
 from raftctl.output.folding import Verbatim
 from raftctl.session import Session
 
@@ -19,9 +18,7 @@ class Shell(enum.StrEnum):
     POWERSHELL = "powershell"
 
 
-def completion(
-    session: Session, shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="bash, zsh, fish or powershell.")]
-) -> None:
+def completion(session: Session, shell: Annotated[Shell, argument("SHELL", "bash, zsh, fish or powershell.")]) -> None:
     """Print the completion script of a shell."""
     text = script(shell.value)
     session.output.show(

@@ -6,11 +6,10 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-import typer
 
 from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.commands.completers import complete_contexts
-from raftctl.commands.options import ContextArgument
+from raftctl.commands.options import ContextArgument, argument, option
 from raftctl.config.editing import add_context, remove_context, use_context
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
@@ -46,9 +45,7 @@ def list_contexts(session: Session) -> None:
     session.output.show_items("contexts", items, [table] if items else [], names=[item["name"] for item in items])
 
 
-def show(
-    session: Session, name: Annotated[str | None, typer.Argument(metavar="[NAME]", autocompletion=complete_contexts)] = None
-) -> None:
+def show(session: Session, name: Annotated[str | None, argument("[NAME]", autocompletion=complete_contexts)] = None) -> None:
     """Show one context; default: the current one."""
     config = read_config()
     chosen = name or session.settings.context_name
@@ -88,19 +85,15 @@ def use(session: Session, name: ContextArgument) -> None:
 
 def add(
     session: Session,
-    name: Annotated[str, typer.Argument(metavar="NAME")],
+    name: Annotated[str, argument("NAME")],
     driver: Annotated[
         list[str] | None,
-        typer.Option(
-            "--driver", metavar="[NODE=]DRIVER", help="Driver of one node or of all: http, ssh, local or manual; repeatable."
-        ),
+        option("--driver [NODE=]DRIVER", "Driver of one node or of all: http, ssh, local or manual; repeatable."),
     ] = None,
     from_kubeadm: Annotated[
-        bool, typer.Option("--from-kubeadm", help="Take endpoints, certificates and data directory from etcd's static pod.")
+        bool, option("--from-kubeadm", "Take endpoints, certificates and data directory from etcd's static pod.")
     ] = False,
-    manifest: Annotated[
-        Path | None, typer.Argument(metavar="[MANIFEST]", help=f"For --from-kubeadm; default: {MANIFEST}.")
-    ] = None,
+    manifest: Annotated[Path | None, argument("[MANIFEST]", f"For --from-kubeadm; default: {MANIFEST}.")] = None,
 ) -> None:
     """Add a context for the endpoints given with --endpoint."""
     path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage").absolute()
@@ -167,12 +160,12 @@ def _parse_driver(text: str) -> tuple[int | None, str]:
     return node, word
 
 
-def absolute_file(path: Path | None, option: str) -> str | None:
+def absolute_file(path: Path | None, where: str) -> str | None:
     if path is None:
         return None
     if str(path) == STANDARD_INPUT:
-        raise usage(f"{option} -: a context cannot read from standard input", "give the path of a file")
-    return str(path_of(str(path), option, code="usage").absolute())
+        raise usage(f"{where} -: a context cannot read from standard input", "give the path of a file")
+    return str(path_of(str(path), where, code="usage").absolute())
 
 
 def remove(session: Session, name: ContextArgument) -> None:

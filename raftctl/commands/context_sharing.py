@@ -14,13 +14,12 @@ from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 import msgspec
-import typer
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, read_credentials
 from raftctl.advice import FILE, NAME, Advice, Command, Labelled
 from raftctl.commands.credential_steps import check_confirmed
-from raftctl.commands.options import to_file_option
+from raftctl.commands.options import argument, option
 from raftctl.config.access_file import VERSION, AccessFile, read_access
 from raftctl.config.editing import add_context, change_context, check_name
 from raftctl.config.endpoint_url import endpoint_url
@@ -46,7 +45,7 @@ _KEY: Final = re.compile(r"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----[^-]+-----END [
 @timeout_means(None)
 def export(
     session: Session,
-    to: Annotated[Path | None, to_file_option(help="File to write; default: OWNER-CONTEXT.toml.")] = None,
+    to: Annotated[Path | None, option("--to FILE", "File to write; default: OWNER-CONTEXT.toml.")] = None,
 ) -> None:
     """Write one file that gives a colleague access to the cluster.
 
@@ -142,10 +141,8 @@ def _is_access_file(path: Path) -> bool:
 @timeout_means(None)
 def import_context(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="A file written by context export; - reads stdin.")],
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="NAME", help="Name of the context; default: the name in the file.")
-    ] = None,
+    file: Annotated[Path, argument("FILE|-", "A file written by context export; - reads stdin.")],
+    name: Annotated[str | None, option("--name NAME", "Name of the context; default: the name in the file.")] = None,
 ) -> None:
     """Add a context from a file written by context export.
 

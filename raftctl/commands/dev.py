@@ -6,8 +6,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from raftctl.advice import Advice, Command
 from raftctl.checks.health import Condition, health_of
 from raftctl.client.cluster_identity import ClusterIdentity
@@ -17,7 +15,7 @@ from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.cluster.states import Flow
 from raftctl.commands.completers import complete_nodes
-from raftctl.commands.options import DirOption
+from raftctl.commands.options import DirOption, argument, option
 from raftctl.config.editing import add_context, remove_context
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive
@@ -30,21 +28,18 @@ from raftctl.session import Session
 from raftctl.text import counted, node_list
 from raftctl.views.cluster import cluster_data, headline, status_table
 
-_Node = Annotated[str, typer.Argument(metavar="NODE", help="Node id.", autocompletion=complete_nodes)]
+_Node = Annotated[str, argument("NODE", "Node id.", autocompletion=complete_nodes)]
 """A node as text, because the session would look for it in the cluster of the current context."""
 
 
 def up(
     session: Session,
-    nodes: Annotated[int, typer.Option("--nodes", min=1, max=9, metavar="N", help="Number of nodes.")] = 3,
+    nodes: Annotated[int, option("--nodes N", "Number of nodes.", min=1, max=9)] = 3,
     directory: DirOption = None,
     base_port: Annotated[
-        int,
-        typer.Option(
-            "--base-port", metavar="PORT", help="HTTP port of node 1. Other nodes count up; raft ports are 100 higher."
-        ),
+        int, option("--base-port PORT", "HTTP port of node 1. Other nodes count up; raft ports are 100 higher.")
     ] = 9101,
-    tls: Annotated[bool, typer.Option("--tls", help="Create certificates, and require TLS.")] = False,
+    tls: Annotated[bool, option("--tls", "Create certificates, and require TLS.")] = False,
 ) -> None:
     """Start a cluster on this machine, and add the context dev for it.
 
@@ -218,7 +213,7 @@ def _stop(session: Session, sandbox: Sandbox, numbers: list[int]) -> None:
 def down(
     session: Session,
     directory: DirOption = None,
-    purge: Annotated[bool, typer.Option("--purge", help="Also remove the cluster's data and its context.")] = False,
+    purge: Annotated[bool, option("--purge", "Also remove the cluster's data and its context.")] = False,
 ) -> None:
     """Stop the local cluster."""
     where = sandbox_path(directory)

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
-import typer
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials, why_exposed
@@ -35,7 +34,7 @@ from raftctl.cluster.models import Certificate, Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
 from raftctl.commands.doctor_fix import heal, healing_view
-from raftctl.commands.options import AllContextsOption
+from raftctl.commands.options import AllContextsOption, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
@@ -58,14 +57,9 @@ _POLL_AGAIN_S = 0.5
 def doctor(
     session: Session,
     all_contexts: AllContextsOption = False,
-    fix: Annotated[bool, typer.Option("--fix", help="Run the fixes that are safe to run unattended.")] = False,
+    fix: Annotated[bool, option("--fix", "Run the fixes that are safe to run unattended.")] = False,
     rebuild_interval: Annotated[
-        str,
-        typer.Option(
-            "--rebuild-interval",
-            metavar="TIME",
-            help="With --fix: do not rebuild a node twice within this time.",
-        ),
+        str, option("--rebuild-interval TIME", "With --fix: do not rebuild a node twice within this time.")
     ] = "24h",
 ) -> None:
     """Find problems, and print the command that fixes each.

@@ -6,11 +6,9 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
 
-import typer
-
 from raftctl.actions.node_reports import Reports
 from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
-from raftctl.commands.options import kind_option, limit_option
+from raftctl.commands.options import option
 from raftctl.config.durations import parse_duration
 from raftctl.errors import usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -25,12 +23,12 @@ _SECONDS = len("2026-01-01T00:00:00")
 
 def history(
     session: Session,
-    since: Annotated[str | None, typer.Option("--since", metavar="TIME", help="Only the last 30m, 12h, 7d, …")] = None,
+    since: Annotated[str | None, option("--since TIME", "Only the last 30m, 12h, 7d, …")] = None,
     kind: Annotated[
-        list[str] | None, kind_option(help="Kind of event to show: election, members, action or start; repeatable.")
+        list[str] | None, option("--kind KIND", "Kind of event to show: election, members, action or start; repeatable.")
     ] = None,
     limit: Annotated[
-        int | None, limit_option(help=f"Show only the last N events; a table shows {_SHOWN} by default.")
+        int | None, option("--limit N", f"Show only the last N events; a table shows {_SHOWN} by default.", min=1)
     ] = None,
 ) -> None:
     """List elections, membership changes and operators' actions.

@@ -11,14 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.client.interface import find_key
 from raftctl.cluster.models import WriteReply
-from raftctl.commands.options import ConsistencyOption, KeyArgument, if_revision_option, limit_option
+from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import OutputFormat
@@ -40,10 +38,10 @@ _LONGER = "with a longer --timeout, the write is retried, and still takes effect
 def put(
     session: Session,
     key: KeyArgument,
-    value: Annotated[str | None, typer.Argument(metavar="[VALUE]", help="Value; - reads stdin.")] = None,
-    file: Annotated[Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file.")] = None,
-    if_revision: Annotated[int | None, if_revision_option(help="Write only if the key has this revision.")] = None,
-    if_absent: Annotated[bool, typer.Option("--if-absent", help="Write only if the key does not exist.")] = False,
+    value: Annotated[str | None, argument("[VALUE]", "Value; - reads stdin.")] = None,
+    file: Annotated[Path | None, option("--file FILE", "Read the value from a file.")] = None,
+    if_revision: Annotated[int | None, option("--if-revision N", "Write only if the key has this revision.", min=1)] = None,
+    if_absent: Annotated[bool, option("--if-absent", "Write only if the key does not exist.")] = False,
 ) -> None:
     """Write a value. It is durable on a quorum when the command returns."""
     if if_absent and if_revision is not None:
@@ -97,9 +95,9 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
 @timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
 def list_keys(
     session: Session,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="List only keys with this prefix.")] = "",
-    limit: Annotated[int | None, limit_option(help="Maximum number of keys; default: all.")] = None,
-    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
+    prefix: Annotated[str, argument("[PREFIX]", "List only keys with this prefix.")] = "",
+    limit: Annotated[int | None, option("--limit N", "Maximum number of keys; default: all.", min=1)] = None,
+    count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
     consistency: ConsistencyOption = "linearizable",
 ) -> None:
     """List keys and values, in byte order.

@@ -11,8 +11,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import PartFile
@@ -24,7 +22,7 @@ from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.commands.kv import delete_one
-from raftctl.commands.options import if_revision_option, to_file_option
+from raftctl.commands.options import argument, option
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
@@ -41,9 +39,9 @@ _LEFT_OUT: Final = "skipped (they belong to raftctl)"
 @_each_request
 def delete(
     session: Session,
-    key: Annotated[str | None, typer.Argument(metavar="[KEY]")] = None,
-    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix.")] = None,
-    if_revision: Annotated[int | None, if_revision_option(help="Delete only if the key has this revision.")] = None,
+    key: Annotated[str | None, argument("[KEY]")] = None,
+    prefix: Annotated[str | None, option("--prefix P", "Delete all keys with this prefix.")] = None,
+    if_revision: Annotated[int | None, option("--if-revision N", "Delete only if the key has this revision.", min=1)] = None,
 ) -> None:
     """Delete a key, or all keys with a prefix.
 
@@ -99,8 +97,8 @@ def delete(
 @_each_request
 def export(
     session: Session,
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Export only keys with this prefix.")] = "",
-    to: Annotated[Path | None, to_file_option(help="File to create; default: standard output.")] = None,
+    prefix: Annotated[str, argument("[PREFIX]", "Export only keys with this prefix.")] = "",
+    to: Annotated[Path | None, option("--to FILE", "File to create; default: standard output.")] = None,
 ) -> None:
     """Write keys and values as lines of JSON, for kv import.
 
@@ -164,8 +162,8 @@ def _committed(session: Session) -> int | None:
 @_each_request
 def import_keys(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Lines of JSON; - reads stdin.")],
-    missing: Annotated[bool, typer.Option("--missing", help="Import only keys that the cluster does not have.")] = False,
+    file: Annotated[Path, argument("FILE|-", "Lines of JSON; - reads stdin.")],
+    missing: Annotated[bool, option("--missing", "Import only keys that the cluster does not have.")] = False,
 ) -> None:
     """Write the keys and values from a file of kv export.
 

@@ -7,14 +7,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions import triggers
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.member_addresses import ask_member
-from raftctl.commands.options import NodeArgument, driver_option
+from raftctl.commands.options import NodeArgument, option
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
@@ -40,7 +38,7 @@ _BACK_S: Final = 120.0
 def drain(
     session: Session,
     node: NodeArgument,
-    undo: Annotated[bool, typer.Option("--undo", help="Allow the node to become leader again.")] = False,
+    undo: Annotated[bool, option("--undo", "Allow the node to become leader again.")] = False,
 ) -> None:
     """Move leadership off a node, and keep it from campaigning.
 
@@ -63,19 +61,19 @@ def start_engine(session: Session, node: NodeArgument) -> None:
 def rolling_restart(
     session: Session,
     only: Annotated[
-        list[str] | None,
-        typer.Option("--only", metavar="NODE", help="Only this node; repeatable.", autocompletion=complete_nodes),
+        list[str] | None, option("--only NODE", "Only this node; repeatable.", autocompletion=complete_nodes)
     ] = None,
     driver: Annotated[
         str | None,
-        driver_option(
-            help="How to restart each node. The driver http restarts only the engine, which reads node.toml again. "
+        option(
+            "--driver DRIVER",
+            "How to restart each node. The driver http restarts only the engine, which reads node.toml again. "
             "The drivers ssh, local, command and manual restart the process, "
-            "as an upgrade requires. Default: from the context, else http (manual on etcd)."
+            "as an upgrade requires. Default: from the context, else http (manual on etcd).",
         ),
     ] = None,
     reboot: Annotated[
-        bool, typer.Option("--reboot", help="Reboot each machine with the driver ssh; --timeout then defaults to 15m.")
+        bool, option("--reboot", "Reboot each machine with the driver ssh; --timeout then defaults to 15m.")
     ] = False,
 ) -> None:
     """Restart all nodes one at a time, the leader last.
@@ -99,7 +97,7 @@ def rolling_restart(
 def replace_node(
     session: Session,
     old: NodeArgument,
-    new: Annotated[str, typer.Option("--with", metavar="URL", help="Management URL of the new node, or ID=RAFT,URL.")],
+    new: Annotated[str, option("--with URL", "Management URL of the new node, or ID=RAFT,URL.")],
 ) -> None:
     """Replace a voter, dead or alive, with a new node.
 

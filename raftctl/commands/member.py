@@ -6,8 +6,6 @@ import functools
 from collections.abc import Callable
 from typing import Annotated
 
-import typer
-
 from raftctl.actions import membership
 from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
@@ -17,7 +15,7 @@ from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.member_addresses import ask_member, ask_members
-from raftctl.commands.options import NodeArgument, NodesArgument
+from raftctl.commands.options import NodeArgument, NodesArgument, argument, option
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -25,10 +23,8 @@ from raftctl.session import Session
 
 def add(
     session: Session,
-    member: Annotated[
-        list[str], typer.Argument(metavar="HOST...", help="Host or management URL of a node, or ID=RAFT,URL.")
-    ],
-    voter: Annotated[bool, typer.Option("--voter", help="Promote the nodes once all have caught up.")] = False,
+    member: Annotated[list[str], argument("HOST...", "Host or management URL of a node, or ID=RAFT,URL.")],
+    voter: Annotated[bool, option("--voter", "Promote the nodes once all have caught up.")] = False,
 ) -> None:
     """Add nodes as learners, and wait until they have caught up.
 
@@ -64,9 +60,7 @@ def add(
 
 def set_address(
     session: Session,
-    member: Annotated[
-        str, typer.Argument(metavar="URL", help="The node's new URL, or ID=RAFT,URL if it has not moved yet.")
-    ],
+    member: Annotated[str, argument("URL", "The node's new URL, or ID=RAFT,URL if it has not moved yet.")],
 ) -> None:
     """Change the addresses of a member that has moved.
 

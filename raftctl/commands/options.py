@@ -31,85 +31,85 @@ NODE_OPTION: Final = "--node"
 _OTHER_FORM: Final = "node_in_other_form"
 
 
+def option(form: str, text: str, **settings: Any) -> Any:
+    """Declare an option as its help shows it: `option("--keep N", "Keep only the latest N backups.", min=1)`.
+
+    Args:
+        form: The names of the option, and then the word for its value unless it is a flag.
+        settings: Further arguments of `typer.Option`.
+    """
+    names = form.split()
+    metavar = None if names[-1].startswith("-") else names.pop()
+    return typer.Option(*names, metavar=metavar, help=text, **settings)
+
+
+def argument(form: str, text: str | None = None, **settings: Any) -> Any:
+    """Declare an argument as its help shows it. `settings` are further arguments of `typer.Argument`."""
+    return typer.Argument(metavar=form, help=text, **settings)
+
+
 def node_option(text: str, name: str = NODE_OPTION) -> Any:
-    """Return the declaration of an option that names a node, with the help `text`."""
-    return typer.Option(name, min=1, metavar="N", help=text, autocompletion=complete_nodes)
+    """Declare an option that names a node."""
+    return option(f"{name} N", text, min=1, autocompletion=complete_nodes)
 
-
-# Options that several commands have, each with a help of its own.
-after_option = functools.partial(typer.Option, "--after", min=0, metavar="REVISION")
-days_option = functools.partial(typer.Option, "--days", min=1, metavar="N")
-dir_option = functools.partial(typer.Option, "--dir", metavar="DIR")
-driver_option = functools.partial(typer.Option, "--driver", metavar="DRIVER")
-if_revision_option = functools.partial(typer.Option, "--if-revision", min=1, metavar="N")
-kind_option = functools.partial(typer.Option, "--kind", metavar="KIND")
-limit_option = functools.partial(typer.Option, "--limit", min=1, metavar="N")
-member_option = functools.partial(typer.Option, "--member", metavar="URL")
-to_file_option = functools.partial(typer.Option, "--to", metavar="FILE")
 
 OnlyNodeOption = Annotated[int | None, node_option("Only this node; default: all.")]
 NodeOption = Annotated[int | None, node_option("Node id; default: the leader.")]
 NodeArgument = Annotated[
-    int,
-    typer.Argument(min=1, metavar="NODE", help="Node id or host; on etcd, a member's name.", autocompletion=complete_nodes),
+    int, argument("NODE", "Node id or host; on etcd, a member's name.", min=1, autocompletion=complete_nodes)
 ]
-NodesArgument = Annotated[
-    list[int], typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes)
-]
-BackupArgument = Annotated[Path, typer.Argument(metavar="FILE|-", help="The backup file; - reads stdin.")]
+NodesArgument = Annotated[list[int], argument("NODE...", "Node id or host.", min=1, autocompletion=complete_nodes)]
+BackupArgument = Annotated[Path, argument("FILE|-", "The backup file; - reads stdin.")]
 ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
-ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
-AllOption = Annotated[bool, typer.Option("--all", help="Act on every node. The exit code is 10 if a node is unreachable.")]
-AllContextsOption = Annotated[bool, typer.Option("--all-contexts", help="Show one line for each context, worst first.")]
-KeyArgument = Annotated[str, typer.Argument(metavar="KEY")]
-ConsistencyOption = Annotated[str, typer.Option("--consistency", metavar="LEVEL", help="linearizable, lease or stale.")]
+ContextArgument = Annotated[str, argument("NAME", autocompletion=complete_contexts)]
+AllOption = Annotated[bool, option("--all", "Act on every node. The exit code is 10 if a node is unreachable.")]
+AllContextsOption = Annotated[bool, option("--all-contexts", "Show one line for each context, worst first.")]
+KeyArgument = Annotated[str, argument("KEY")]
+ConsistencyOption = Annotated[str, option("--consistency LEVEL", "linearizable, lease or stale.")]
 DirOption = Annotated[
-    Path | None, dir_option(help="Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.")
+    Path | None, option("--dir DIR", "Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.")
 ]
 CertDirOption = Annotated[
-    Path | None, dir_option(help="Directory of the certificates; default: the context's with -c, otherwise certs.")
+    Path | None, option("--dir DIR", "Directory of the certificates; default: the context's with -c, otherwise certs.")
 ]
 DaysOption = Annotated[
     int | None,
-    days_option(
-        help="Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before."
+    option(
+        "--days N",
+        "Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before.",
+        min=1,
     ),
 ]
-RenewOption = Annotated[bool, typer.Option("--renew", help="Overwrite the existing files.")]
-RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="Run id.", autocompletion=complete_runs)]
+RenewOption = Annotated[bool, option("--renew", "Overwrite the existing files.")]
+RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=complete_runs)]
 RunOrFileArgument = Annotated[
-    str,
-    typer.Argument(metavar="RUN|FILE", help="Run id, or a journal file from another machine.", autocompletion=complete_runs),
+    str, argument("RUN|FILE", "Run id, or a journal file from another machine.", autocompletion=complete_runs)
 ]
 
 
 _COMMON_OPTIONS: Final = (
-    typer.Option(
-        "--context", "-c", metavar="NAME", help="Context to use; default: the current one.", autocompletion=complete_contexts
-    ),
-    typer.Option("--endpoint", "-e", metavar="URL", help="Management URL of a node; repeatable. Replaces the context."),
-    typer.Option("--output", "-o", metavar="FORMAT", case_sensitive=False, help="table, wide, json, jsonl or name."),
-    typer.Option(
-        "--request-timeout", metavar="TIME", help="Time limit for one request; default: 5s, or 1s for a status poll."
-    ),
-    typer.Option("--timeout", metavar="TIME", help="Give up after this time; default 30s, 0: try once."),
-    typer.Option("--yes", "-y", help="Answer yes to questions."),
-    typer.Option("--confirm", metavar="NAME", help="Cluster name; required for dangerous actions."),
-    typer.Option("--no-input", help="Never ask; fail instead."),
-    typer.Option("--dry-run", help="Show the plan and its checks; change nothing."),
-    typer.Option("--override", metavar="RULE", help="Continue even if this check fails; repeatable."),
-    typer.Option("--reason", metavar="TEXT", help="Reason, kept in the journal and the audit logs."),
-    typer.Option("--token-file", metavar="FILE", help="File with the bearer token (or RAFTCTL_TOKEN)."),
-    typer.Option("--cacert", metavar="FILE", help="CA certificate of the nodes."),
-    typer.Option("--cert", metavar="FILE", help="Client certificate."),
-    typer.Option("--key", metavar="FILE", help="Client key; default: the .key file next to --cert."),
-    typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="The cluster's engine: raft or etcd."),
-    typer.Option("--user", metavar="NAME", help="etcd user name."),
-    typer.Option("--password-file", metavar="FILE", help="File with the user's password (or RAFTCTL_PASSWORD)."),
-    typer.Option("--color", metavar="WHEN", case_sensitive=False, help="auto, always or never; NO_COLOR is respected."),
-    typer.Option("--quiet", "-q", help="Print no notes on stderr."),
-    typer.Option("--verbose", "-v", help="Print every request, and every check of a plan, on stderr."),
-    typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON."),
+    option("--context -c NAME", "Context to use; default: the current one.", autocompletion=complete_contexts),
+    option("--endpoint -e URL", "Management URL of a node; repeatable. Replaces the context."),
+    option("--output -o FORMAT", "table, wide, json, jsonl or name.", case_sensitive=False),
+    option("--request-timeout TIME", "Time limit for one request; default: 5s, or 1s for a status poll."),
+    option("--timeout TIME", "Give up after this time; default 30s, 0: try once."),
+    option("--yes -y", "Answer yes to questions."),
+    option("--confirm NAME", "Cluster name; required for dangerous actions."),
+    option("--no-input", "Never ask; fail instead."),
+    option("--dry-run", "Show the plan and its checks; change nothing."),
+    option("--override RULE", "Continue even if this check fails; repeatable."),
+    option("--reason TEXT", "Reason, kept in the journal and the audit logs."),
+    option("--token-file FILE", "File with the bearer token (or RAFTCTL_TOKEN)."),
+    option("--cacert FILE", "CA certificate of the nodes."),
+    option("--cert FILE", "Client certificate."),
+    option("--key FILE", "Client key; default: the .key file next to --cert."),
+    option("--engine ENGINE", "The cluster's engine: raft or etcd.", case_sensitive=False),
+    option("--user NAME", "etcd user name."),
+    option("--password-file FILE", "File with the user's password (or RAFTCTL_PASSWORD)."),
+    option("--color WHEN", "auto, always or never; NO_COLOR is respected.", case_sensitive=False),
+    option("--quiet -q", "Print no notes on stderr."),
+    option("--verbose -v", "Print every request, and every check of a plan, on stderr."),
+    option("--progress", "With -o json: print each step of a run on stderr, as a line of JSON."),
 )
 """The options of every command. Each sets the field of `Flags` that has its name."""
 _FLAG_TYPES: Final = typing.get_type_hints(Flags)
@@ -119,28 +119,25 @@ def _flags(*, tls_key: Path | None, **options: Any) -> Flags:
     return Flags(key=tls_key, **{name: value for name, value in options.items() if value is not None})
 
 
-def _common_parameter(option: Any) -> inspect.Parameter:
+def _parameter(name: str, annotation: Any, default: object = inspect.Parameter.empty) -> inspect.Parameter:
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+
+
+def _common_parameter(declared: Any) -> inspect.Parameter:
     """Return the parameter for a common option, with the type of its field in `Flags`."""
-    field = option.default.removeprefix("--").replace("-", "_")  # `default` holds the first name
+    field = declared.default.removeprefix("--").replace("-", "_")  # `default` holds the first name
     name = "tls_key" if field == "key" else field  # some commands have an argument `key`
     kind: Any = list[str] | None if _FLAG_TYPES[field] == Sequence[str] else _FLAG_TYPES[field]
     default = False if kind is bool else None
-    option.rich_help_panel, option.readable = GLOBAL_PANEL, False
-    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, option])
+    declared.rich_help_panel, declared.readable = GLOBAL_PANEL, False
+    return _parameter(name, Annotated[kind, declared], default)
 
 
-_COMMON: Final = [_common_parameter(option) for option in _COMMON_OPTIONS]
+_COMMON: Final = [_common_parameter(declared) for declared in _COMMON_OPTIONS]
 TIMEOUT_NAME: Final = "timeout"
 COMMON_NAMES: Final = frozenset(parameter.name for parameter in _COMMON)
-_CONTEXT: Final = inspect.Parameter("typer_context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
-
-
-_VERSION: Final = inspect.Parameter(
-    "version",
-    inspect.Parameter.KEYWORD_ONLY,
-    default=False,
-    annotation=Annotated[bool, typer.Option("--version", help="Print the version of raftctl.")],
-)
+_CONTEXT: Final = _parameter("typer_context", typer.Context)
+_VERSION: Final = _parameter("version", Annotated[bool, option("--version", "Print the version of raftctl.")], False)
 
 
 def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callable[..., None]:
@@ -158,7 +155,6 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     As the callback of a group, the command only reads the common options if a subcommand follows.
     """
 
-    @functools.wraps(function)
     def command(typer_context: typer.Context, **options: Any) -> None:
         common = {name: options.pop(name) for name in COMMON_NAMES}
         run: Invocation = typer_context.find_root().obj
@@ -228,13 +224,13 @@ def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspe
     else:
         return []
     annotation = Annotated[list[str] | None, form] if is_list else Annotated[str | None, form]
-    return [inspect.Parameter(_OTHER_FORM, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)]
+    return [_parameter(_OTHER_FORM, annotation, None)]
 
 
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
-    kind, option = parameter.annotation.__origin__, copy.copy(parameter.annotation.__metadata__[0])
-    option.help = timeout_meaning_of(function).help
-    return parameter.replace(annotation=Annotated[kind, option])
+    kind, declared = parameter.annotation.__origin__, copy.copy(parameter.annotation.__metadata__[0])
+    declared.help = timeout_meaning_of(function).help
+    return parameter.replace(annotation=Annotated[kind, declared])
 
 
 def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
@@ -244,16 +240,16 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     a usage error, where the command has a better message and exit code.
     """
     kind, *metadata = typing.get_args(parameter.annotation)
-    option = copy.copy(metadata[0])
-    option.readable = False
-    if option.autocompletion is complete_nodes and not _is_argument(parameter) and option.default != NODE_OPTION:
-        option.param_decls = (*option.param_decls, NODE_OPTION)  # `default` holds the first name
+    declared = copy.copy(metadata[0])
+    declared.readable = False
+    if declared.autocompletion is complete_nodes and not _is_argument(parameter) and declared.default != NODE_OPTION:
+        declared.param_decls = (*declared.param_decls, NODE_OPTION)  # `default` holds the first name
     if int in {kind, *typing.get_args(kind)}:
-        if option.autocompletion is complete_nodes:
-            option.parser, option.min = TypedNode, None
-        elif option.parser is None:
-            option.parser = functools.partial(parse_number, least=option.min, most=option.max)
-    return parameter.replace(annotation=Annotated[kind, option])
+        if declared.autocompletion is complete_nodes:
+            declared.parser, declared.min = TypedNode, None
+        elif declared.parser is None:
+            declared.parser = functools.partial(parse_number, least=declared.min, most=declared.max)
+    return parameter.replace(annotation=Annotated[kind, declared])
 
 
 def _with_signature(
@@ -262,6 +258,4 @@ def _with_signature(
     wrapper.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     wrapper.__doc__ = function.__doc__
-    if hasattr(wrapper, "__wrapped__"):
-        del wrapper.__wrapped__
     return wrapper

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-import typer
-
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery_plan import plan_recovery
 from raftctl.advice import FILE, REPORT, Advice, Command
 from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
-from raftctl.commands.options import to_file_option
+from raftctl.commands.options import argument, option
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -32,16 +30,14 @@ _PLAN: Final = Command("recover plan", REPORT, to=FILE)
 def plan(
     session: Session,
     report: Annotated[
-        list[str],
-        typer.Argument(metavar="REPORT...", help="Output of `raft-engine inspect DIR -o json` for each surviving node."),
+        list[str], argument("REPORT...", "Output of `raft-engine inspect DIR -o json` for each surviving node.")
     ],
     lost: Annotated[
-        list[str] | None,
-        typer.Option("--lost", metavar="NODE=WHY", help="A node whose data is destroyed, not just unreachable; repeatable."),
+        list[str] | None, option("--lost NODE=WHY", "A node whose data is destroyed, not just unreachable; repeatable.")
     ] = None,
-    to: Annotated[str | None, to_file_option(help="Write the plan to a new file.")] = None,
+    to: Annotated[str | None, option("--to FILE", "Write the plan to a new file.")] = None,
     skip_damaged: Annotated[
-        bool, typer.Option("--skip-damaged", help="If the newest data is damaged, continue without the damaged keys.")
+        bool, option("--skip-damaged", "If the newest data is damaged, continue without the damaged keys.")
     ] = False,
 ) -> None:
     """Plan the recovery of a cluster that lost its majority.
@@ -65,12 +61,9 @@ def _reasons(given: list[str]) -> dict[int, str]:
 @timeout_means(_CATCH_UP_S, "How long to wait for the new nodes to catch up")
 def finish(
     session: Session,
-    plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="Plan file from `raftctl recover plan`.")],
+    plan_file: Annotated[str, argument("PLAN", "Plan file from `raftctl recover plan`.")],
     add: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--add", metavar="URL", help="URL (or ID=RAFT,URL) of an empty node that replaces a lost node; repeatable."
-        ),
+        list[str] | None, option("--add URL", "URL (or ID=RAFT,URL) of an empty node that replaces a lost node; repeatable.")
     ] = None,
 ) -> None:
     """Add the remaining voters to a recovered cluster.

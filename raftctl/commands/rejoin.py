@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.etcd.snapshot import snapshot_path
 from raftctl.advice import NAME, URL, Command
 from raftctl.cluster.observation import Observation
-from raftctl.commands.options import NodeArgument, driver_option
+from raftctl.commands.options import NodeArgument, option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
@@ -33,21 +31,17 @@ def rejoin_node(
     node: NodeArgument,
     driver: Annotated[
         str | None,
-        driver_option(
-            help="How to stop, wipe and start the node: http, ssh, local, command or manual. Default: from the context, else http."
+        option(
+            "--driver DRIVER",
+            "How to stop, wipe and start the node: http, ssh, local, command or manual. Default: from the context, else http.",
         ),
     ] = None,
-    backup: Annotated[
-        str | None,
-        typer.Option("--backup", metavar="FILE", help="On etcd: file for the snapshot that is saved first."),
-    ] = None,
+    backup: Annotated[str | None, option("--backup FILE", "On etcd: file for the snapshot that is saved first.")] = None,
     blank: Annotated[
-        bool,
-        typer.Option("--blank", help="Only admit a node that lost its data directory; never wipe a node that has its data."),
+        bool, option("--blank", "Only admit a node that lost its data directory; never wipe a node that has its data.")
     ] = False,
     discards: Annotated[
-        bool,
-        typer.Option("--discard-old-data", help="Delete the node's old data to make room. This cannot be rolled back."),
+        bool, option("--discard-old-data", "Delete the node's old data to make room. This cannot be rolled back.")
     ] = False,
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Annotated
 
 import msgspec
-import typer
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.node_reports import Reports
@@ -14,7 +13,7 @@ from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import Retired
 from raftctl.cluster.observation import Observation
-from raftctl.commands.options import OnlyNodeOption
+from raftctl.commands.options import OnlyNodeOption, argument
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
@@ -39,8 +38,7 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
 def remove(
     session: Session,
     names: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[NAME]...", help="Directories to delete; default: all that are no longer needed."),
+        list[str] | None, argument("[NAME]...", "Directories to delete; default: all that are no longer needed.")
     ] = None,
     node: OnlyNodeOption = None,
 ) -> None:

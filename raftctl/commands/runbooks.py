@@ -7,9 +7,8 @@ import sysconfig
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.advice import Command
+from raftctl.commands.options import argument, option
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.deadline import timeout_means
@@ -25,7 +24,7 @@ from raftctl.text import counted
 _TIMEOUT_S: Final = 120.0
 """The time limit for each step that has no limit of its own."""
 _BUILT_IN: Final = ("rejoin-node", "replace-node", "rolling-restart", "drain")
-_FileArgument = Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")]
+_FileArgument = Annotated[str, argument("FILE", "TOML file, or a name from `raftctl runbook list`.")]
 
 
 def list_runbooks(session: Session) -> None:
@@ -67,9 +66,7 @@ def validate(session: Session, file: _FileArgument) -> None:
 def run(
     session: Session,
     file: _FileArgument,
-    values: Annotated[
-        list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="Value of a parameter; repeatable.")
-    ] = None,
+    values: Annotated[list[str] | None, option("--set NAME=VALUE", "Value of a parameter; repeatable.")] = None,
 ) -> None:
     """Run a runbook.
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from raftctl.advice import Labelled
-from raftctl.commands.options import RunArgument, RunOrFileArgument, to_file_option
+from raftctl.commands.options import RunArgument, RunOrFileArgument, option
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -134,7 +134,7 @@ def abort(session: Session, run: RunOrFileArgument) -> None:
 def export(
     session: Session,
     run: RunArgument,
-    to: Annotated[Path | None, to_file_option(help="File to write; default: standard output.")] = None,
+    to: Annotated[Path | None, option("--to FILE", "File to write; default: standard output.")] = None,
 ) -> None:
     """Export the journal of a run, to resume it on another machine or to keep it as evidence."""
     found = find_run(run)

@@ -14,8 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from raftctl import __version__
 from raftctl.actions.node_reports import Reports
 from raftctl.advice import Advice
@@ -23,6 +21,7 @@ from raftctl.cluster.history import merged
 from raftctl.cluster.models import AuditLines
 from raftctl.cluster.observation import Observation
 from raftctl.commands.doctor import diagnosis
+from raftctl.commands.options import argument
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import NewFile, check_absent, write
 from raftctl.deadline import timeout_means
@@ -39,8 +38,7 @@ _OTHER_NAME = "name another file"
 def support_bundle(
     session: Session,
     file: Annotated[
-        Path | None,
-        typer.Argument(metavar="[FILE]", help="The archive, or - for stdout; default: raftctl-support-TIME.tar.gz."),
+        Path | None, argument("[FILE]", "The archive, or - for stdout; default: raftctl-support-TIME.tar.gz.")
     ] = None,
 ) -> None:
     """Collect status, doctor, history, settings and metrics in an archive.

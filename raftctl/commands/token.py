@@ -11,8 +11,6 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
-import typer
-
 from raft_engine.common.certificates import utc
 from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
 from raftctl.actions.action import Plan
@@ -22,7 +20,7 @@ from raftctl.checks.findings import finding
 from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import complete_roles, complete_tokens
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
-from raftctl.commands.options import CertDirOption, to_file_option
+from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_text
 from raftctl.credentials.certificate_folder import certificates_in
@@ -42,11 +40,9 @@ from raftctl.text import counted, listed, printable
 @timeout_means(None)
 def create(
     session: Session,
-    role: Annotated[
-        str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.", autocompletion=complete_roles)
-    ],
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
-    to: Annotated[Path | None, to_file_option(help="New file for the token, or - for stdout; default: NAME.token.")] = None,
+    role: Annotated[str, argument("ROLE", "monitor, read, write, operate or admin.", autocompletion=complete_roles)],
+    name: Annotated[str, argument("NAME", "Owner: a person or a program.")],
+    to: Annotated[Path | None, option("--to FILE", "New file for the token, or - for stdout; default: NAME.token.")] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Create a token, and add it to certs/tokens.
@@ -169,10 +165,8 @@ def revoke(
     session: Session,
     names: Annotated[
         list[str],
-        typer.Argument(
-            metavar="NAME|ID...",
-            help="Name of an owner, id of one credential, or file of a token.",
-            autocompletion=complete_tokens,
+        argument(
+            "NAME|ID...", "Name of an owner, id of one credential, or file of a token.", autocompletion=complete_tokens
         ),
     ],
     directory: CertDirOption = None,

@@ -10,9 +10,9 @@ from contextlib import nullcontext
 from typing import Annotated
 
 import msgspec
-import typer
 
 from raftctl.cluster.observation import Observation
+from raftctl.commands.options import option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
@@ -29,8 +29,8 @@ _HAPPENED_MAX = 200
 @timeout_means(None)
 def top(
     session: Session,
-    interval: Annotated[str, typer.Option("--interval", metavar="TIME", help="Time between samples.")] = "1s",
-    count: Annotated[int | None, typer.Option("--count", min=1, metavar="N", help="Stop after this many samples.")] = None,
+    interval: Annotated[str, option("--interval TIME", "Time between samples.")] = "1s",
+    count: Annotated[int | None, option("--count N", "Stop after this many samples.", min=1)] = None,
 ) -> None:
     """Show write rate, lag and events, refreshed continuously. Press q to quit.
 

@@ -6,15 +6,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
-import typer
-
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option
+from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
 from raftctl.errors import CtlError, usage
@@ -27,13 +25,13 @@ def elect(
     node: Annotated[int | None, node_option("The voter to elect; default: the follower that lags least.")] = None,
     pre_vote: Annotated[
         bool | None,
-        typer.Option(
+        option(
             "--pre-vote/--no-pre-vote",
-            help="Campaign only if the node can win. --no-pre-vote campaigns at once, and often loses while clients write.",
+            "Campaign only if the node can win. --no-pre-vote campaigns at once, and often loses while clients write.",
         ),
     ] = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Replace a working leader: by a handover, or by a campaign if that fails.")
+        bool, option("--force", "Replace a working leader: by a handover, or by a campaign if that fails.")
     ] = False,
 ) -> None:
     """Make a node start an election.
@@ -71,19 +69,16 @@ def purge_log(
     session: Session,
     upto: Annotated[
         str,
-        typer.Option(
-            "--upto",
+        option(
+            "--upto INDEX|snapshot",
+            "Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
             parser=_upto,
-            metavar="INDEX|snapshot",
-            help="Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
         ),
     ],
     node: NodeOption = None,
     everywhere: AllOption = False,
-    strict: Annotated[bool, typer.Option("--strict", help="Fail instead of deleting fewer entries.")] = False,
-    snapshots: Annotated[
-        bool, typer.Option("--snapshot", help="Take a snapshot first if the last one does not cover --upto.")
-    ] = False,
+    strict: Annotated[bool, option("--strict", "Fail instead of deleting fewer entries.")] = False,
+    snapshots: Annotated[bool, option("--snapshot", "Take a snapshot first if the last one does not cover --upto.")] = False,
 ) -> None:
     """Delete log entries that a snapshot covers.
 
@@ -106,10 +101,8 @@ def transfer_leader(session: Session, to: ToOption = None) -> None:
 def allow_next_revert(
     session: Session,
     to: Annotated[int, node_option("Id of the node that lost data.", "--to")],
-    allow: Annotated[bool, typer.Option("--allow/--no-allow", help="Grant or revoke the permission.")] = True,
-    ttl: Annotated[
-        str, typer.Option("--ttl", metavar="TIME", help="How long the permission lasts; 0: until it is used.")
-    ] = "10m",
+    allow: Annotated[bool, option("--allow/--no-allow", "Grant or revoke the permission.")] = True,
+    ttl: Annotated[str, option("--ttl TIME", "How long the permission lasts; 0: until it is used.")] = "10m",
 ) -> None:
     """Let a node that lost data rejoin, once.
 

@@ -5,13 +5,11 @@ from __future__ import annotations
 import time
 from typing import Annotated
 
-import typer
-
 from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
 from raftctl.client.replies import converted
 from raftctl.cluster.node_hints import Hinted
-from raftctl.commands.options import OnlyNodeOption, kind_option
+from raftctl.commands.options import OnlyNodeOption, option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
@@ -27,10 +25,10 @@ def watch(
     node: OnlyNodeOption = None,
     kind: Annotated[
         list[str] | None,
-        kind_option(help="Kind of event to show, such as leader, term, membership or replication; repeatable."),
+        option("--kind KIND", "Kind of event to show, such as leader, term, membership or replication; repeatable."),
     ] = None,
-    count: Annotated[int | None, typer.Option("--count", min=1, metavar="N", help="Stop after this many events.")] = None,
-    seconds: Annotated[str | None, typer.Option("--for", metavar="TIME", help="Stop after this time.")] = None,
+    count: Annotated[int | None, option("--count N", "Stop after this many events.", min=1)] = None,
+    seconds: Annotated[str | None, option("--for TIME", "Stop after this time.")] = None,
 ) -> None:
     """Show events as they happen.
 
