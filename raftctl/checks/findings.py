@@ -41,7 +41,7 @@ class Verdict(enum.StrEnum):
         return self in {Verdict.FAIL, Verdict.UNKNOWN}
 
 
-class Finding(msgspec.Struct, frozen=True, kw_only=True):
+class Finding(msgspec.Struct, frozen=True):
     """The result of one rule."""
 
     rule: str
@@ -55,6 +55,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
         needs = {Verdict.WARN: "recommended", Verdict.OVERRIDDEN: "overridden; required"}.get(self.verdict, "required")
         return f"{self.rule}: {self.measured} ({needs}: {self.threshold})"
 
+    def as_warning(self) -> Finding:
+        """Return the finding with a warning in place of a refusal. Any other verdict stays."""
+        return msgspec.structs.replace(self, verdict=Verdict.WARN) if self.verdict.refuses else self
+
 
 class LockHolder(msgspec.Struct, frozen=True):
     """The run that holds the lock of the cluster, and what to do about it."""
@@ -65,21 +69,17 @@ class LockHolder(msgspec.Struct, frozen=True):
 
 def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
     verdict = Verdict.OK if holds else Verdict.FAIL
-    return Finding(
-        rule=rule, verdict=verdict, measured=measured, threshold=threshold, hint=Advice(hint), overridable=overridable
-    )
+    return Finding(rule, verdict, measured, threshold, Advice(hint), overridable)
 
 
 def unknown(rule: str, why: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
     """Return the result of a rule that could not be checked."""
-    return Finding(
-        rule=rule, verdict=Verdict.UNKNOWN, measured=why, threshold=threshold, hint=Advice(hint), overridable=overridable
-    )
+    return Finding(rule, Verdict.UNKNOWN, why, threshold, Advice(hint), overridable)
 
 
 def warning(rule: str, measured: str, threshold: str, *, overridable: bool = False) -> Finding:
     """Return a finding that warns the operator, but refuses nothing."""
-    return Finding(rule=rule, verdict=Verdict.WARN, measured=measured, threshold=threshold, overridable=overridable)
+    return Finding(rule, Verdict.WARN, measured, threshold, overridable=overridable)
 
 
 def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:

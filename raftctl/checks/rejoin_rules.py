@@ -240,7 +240,7 @@ def _blank_target(observed: Observation, target: int, *, starts: bool, retires: 
     if holds and (alarm := status.data_elsewhere) is not None:
         hint = for_new_incarnation(observed, target)
         found = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
-        return msgspec.structs.replace(found, verdict=Verdict.WARN) if is_asked else found
+        return found.as_warning() if is_asked else found
     return finding("blank-target", holds, measured, threshold, hint=hint)
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
-
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.succession import rank
 from raftctl.advice import Advice, Command, see
@@ -210,7 +208,7 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
         findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
     alone = no_other_recovering(observed, to)
     if allow and alone.verdict.refuses:
-        findings.append(msgspec.structs.replace(alone, verdict=Verdict.WARN))
+        findings.append(alone.as_warning())
     return [*findings, _few_reverts(observed, to)] if allow else findings
 
 

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import msgspec
 
 from raftctl.actions.explain import Meaning, cases_without, explanation_of, full_transfer, show_explanations
 from raftctl.advice import RUN, Advice, Command
-from raftctl.checks.findings import Finding
 from raftctl.cluster.observation import Observation
-from raftctl.runbook.framework import Plan
+from raftctl.runbook.framework import Plan, Runbook
 from raftctl.session import Session
 
 
-def explain_runbook(
-    session: Session, observed: Observation, name: str, params: object, plan: Plan, findings: Sequence[Finding]
-) -> None:
+def explain_runbook(session: Session, observed: Observation, runbook: Runbook, plan: Plan) -> None:
     """Explain a runbook. By default the effect is that `plan.node` is away for a while."""
-    meaning = (_rejoin if name in {"rejoin-node", "etcd-rejoin-node"} else _one_away)(observed, plan.node)
-    judged = msgspec.structs.replace(plan, name=name, findings=findings)
-    show_explanations(session, [explanation_of(observed, meaning, judged, params)])
+    meaning = (_rejoin if runbook.rebuilds else _one_away)(observed, plan.node)
+    named = msgspec.structs.replace(plan, name=runbook.name)
+    show_explanations(session, [explanation_of(observed, meaning, named, runbook.params)])
 
 
 def _one_away(observed: Observation, node: int | None) -> Meaning:

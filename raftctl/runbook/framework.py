@@ -116,15 +116,19 @@ class Plan(action.Plan, frozen=True, kw_only=True):
     """The steps of a run as text, and its rules.
 
     `notes` are remarks below the steps, such as what Ctrl-C does. `state` is the state with which the run
-    begins.
+    begins. If `node` is None, the run works on the node of its runbook.
     """
 
     name: str = ""
     cluster: str = ""
-    """`Runbook.plan` may leave out the cluster and the node. `plan_run` takes them from `state` and the runbook."""
+    """By default, the cluster of `state`."""
     tier: Tier = Tier.SEVERE
     notes: Sequence[Hint] = ()
     state: State | None = None
+
+    def __post_init__(self) -> None:
+        if self.state is not None and not self.cluster:
+            msgspec.structs.force_setattr(self, "cluster", self.state.cluster)
 
     @property
     def lines(self) -> list[Labelled]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from raftctl.actions.perform import print_plans, show_rules
-from raftctl.checks.findings import Finding, Verdict
+from raftctl.checks.findings import Finding
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -59,8 +59,7 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
                 raise
             continue  # the rules of a later step are checked when that step begins
         for one in found:
-            is_warning = one.verdict.refuses and not decides
-            findings.setdefault(one.rule, msgspec.structs.replace(one, verdict=Verdict.WARN) if is_warning else one)
+            findings.setdefault(one.rule, one if decides else one.as_warning())
     notes = ["the checks are repeated before each step"]
     if why := run.runbook.why_final(run):
         notes = [f"a rollback is no longer possible, because {why}", *([] if undo else notes)]
@@ -78,22 +77,20 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     )
 
 
-def announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> None:
+def announce_plan(session: Session, plan: Plan) -> None:
     """Print the plan on stderr; stdout gets the receipt."""
     output = session.output
     output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
-    if session.flags.verbose or not any(item.verdict.refuses for item in findings):
+    if session.flags.verbose or not any(item.verdict.refuses for item in plan.findings):
         for line in plan.lines:
             output.note(line)
-    show_rules(session, findings)
+    show_rules(session, plan.findings)
 
 
-def show_plan(
-    session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding], more: Mapping[str, object] | None = None
-) -> None:
+def show_plan(session: Session, runbook: Runbook, plan: Plan, more: Mapping[str, object] | None = None) -> None:
     """Print the plan as the result of a dry run. `more` has further JSON fields, such as the `run` that the
     plan continues.
     """
     name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **(more or {})}
-    shown = msgspec.structs.replace(plan, name=name, findings=findings, details=details)
+    shown = msgspec.structs.replace(plan, name=name, details=details)
     print_plans(session, [shown], [more["run"]] if more else ())

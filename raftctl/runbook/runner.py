@@ -188,26 +188,26 @@ def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plann
 
     `own` has this machine's dead runs with the same goal, which the new run replaces.
     """
-    observed, plan, findings, earlier, took_over = planned = _planned(session, runbook, own)
+    observed, plan, earlier, took_over = planned = _planned(session, runbook, own)
     if session.explains:
-        explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
+        explain_runbook(session, observed, runbook, plan)
         return None
     if runbook.rebuilds and earlier is None and (why := why_too_soon(session, observed, runbook.node)):
         raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
     other = current_run(session, observed) if earlier is None else None
     stopped = None if other is None or other.running or other.id in took_over else other
-    if session.flags.dry_run and refusal(findings, plan.what) is None:
+    if session.flags.dry_run and refusal(plan.findings, plan.what) is None:
         progress = msgspec.structs.replace(earlier.progress if earlier else RunProgress(), facts=_facts_of(planned))
         run = Run(session, runbook, progress, session.flags.override)
-        findings = [*findings, *_broken_tools(run)]
-    error = refusal(findings, plan.what)
+        plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
+    error = refusal(plan.findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
     if session.flags.dry_run:
-        show_plan(session, runbook, plan, findings)
+        show_plan(session, runbook, plan)
     _check_role(session, runbook, observed, plan.what)
     if not session.flags.dry_run:
-        announce_plan(session, plan, findings)
+        announce_plan(session, plan)
     if error is not None:
         error = naming_unfinished(_brief_refusal(session, error, plan), open_runs(session, observed), _to_finish(stopped))
         other_run = earlier.lock.holder.run if earlier is not None else other and other.id
@@ -215,7 +215,7 @@ def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plann
         raise error
     if session.flags.dry_run:
         return None
-    warn_of(session, findings)
+    warn_of(session, plan.findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
     return planned
 
@@ -228,7 +228,7 @@ def _facts_of(planned: Planned) -> Facts:
 
 def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
     """Carry out a confirmed plan. `dead` has the runs whose lock the new run may take at once."""
-    observed, plan, _, earlier, took_over = planned
+    observed, plan, earlier, took_over = planned
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
@@ -342,7 +342,7 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
         if planned is last:
             return planned
         last = planned
-        failed = {item.rule for item in last.findings if item.verdict.refuses}
+        failed = {item.rule for item in last.plan.findings if item.verdict.refuses}
         # If no node of raft_engine has answered, the poll has already waited for the full timeout.
         with_full_timeout |= not observed.statuses and not isinstance(session.client, EtcdClient)
         is_unsure = not with_full_timeout and any(node.status is None for node in observed.nodes)
@@ -357,7 +357,7 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
             return last
         if not is_noted:
-            missing = "; ".join(item.measured for item in last.findings if item.verdict.refuses)
+            missing = "; ".join(item.measured for item in last.plan.findings if item.verdict.refuses)
             session.output.note(f"waiting up to {starting.seconds:g} s: {missing}")
             is_noted = True
 
@@ -389,7 +389,7 @@ def _round(
         run = current_run(session, observed)
         other = None if run is None or run.running or run.command == str(runbook.command) else run
         raise naming_unfinished(error, open_runs(session, observed), _to_finish(other)) from error
-    is_refused = any(item.verdict.refuses for item in planned.findings)
+    is_refused = any(item.verdict.refuses for item in planned.plan.findings)
     return last if last is not None and is_refused and session.deadline.is_over else planned
 
 
@@ -422,7 +422,7 @@ def _began(run: Run, planned: Planned) -> RunBegun:
         overrides=list(session.flags.override),
         operator=operator_and_host(),
         version=__version__,
-        rules=msgspec.to_builtins(list(planned.findings), enc_hook=str),
+        rules=msgspec.to_builtins(list(plan.findings), enc_hook=str),
         cluster_id=planned.observed.cluster_id,
         run=run.run_id,
         facts=run.progress.facts,
@@ -557,7 +557,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     }
     more = {"run": file.run_id, "outcome": file.outcome, **steps}
     plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes], has_work=bool(file.next_commands))
-    show_plan(session, runbook, plan, plan.findings, more | {"next": file.next_commands})
+    show_plan(session, runbook, plan, more | {"next": file.next_commands})
     if observed is not None:
         _check_role(session, runbook, observed, what)
         _check_rest(run, plan)
@@ -599,7 +599,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         goes_back = undo or progress.undoing
         plan = rest_of(run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
         _check_role(session, runbook, observed, plan.what)
-        announce_plan(session, plan, plan.findings)
+        announce_plan(session, plan)
         _check_rest(run, plan)
         if typed is not None:
             session.confirm(plan.tier, plan.what, plan.cluster)

@@ -84,14 +84,13 @@ class Planned(NamedTuple):
     """A plan for one poll.
 
     Attributes:
-        findings: The rules of the plan after `--override`.
+        plan: The plan, with `--override` applied to its rules.
         earlier: The run whose steps the plan continues, if any.
         took_over: The unfinished runs with the same goal, even if the plan starts anew.
     """
 
     observed: Observation
     plan: Plan
-    findings: Sequence[Finding]
     earlier: Takeover | None
     took_over: list[str]
 
@@ -115,13 +114,12 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     with ignoring(*(_OF_A_CHANGED_MEMBER if earlier else ())):
         fresh = runbook.plan(session, observed, holder)
     if fresh is not None:
-        cluster = fresh.cluster or (fresh.state.cluster if fresh.state else "")
-        fresh = msgspec.structs.replace(fresh, cluster=cluster, node=fresh.node or runbook.node)
         findings = with_overrides(fresh.findings, session.flags.override)
         is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)
         is_limited = runbook.rebuilds and session.flags.is_fix  # starting anew would be one more attempt
         if earlier is None or not (is_forced or is_limited or any(item.verdict.refuses for item in findings)):
-            return Planned(observed, fresh, findings, None, took_over)
+            plan = msgspec.structs.replace(fresh, findings=findings, node=fresh.node or runbook.node)
+            return Planned(observed, plan, None, took_over)
     assert earlier is not None
     lock = no_lock(observed, 0, holder)
     if not observed.quorum.reached and dead is None:
@@ -132,7 +130,7 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     plan = _finishing(session, runbook, observed, earlier, fresh, lock)
     rules = {item.rule for item in plan.findings}
     findings = with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules])
-    return Planned(observed, plan, findings, earlier, took_over)
+    return Planned(observed, msgspec.structs.replace(plan, findings=findings), earlier, took_over)
 
 
 def _finishing(

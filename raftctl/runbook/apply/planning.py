@@ -15,7 +15,7 @@ import msgspec
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.installer.timers import TIMERS
 from raftctl.advice import NODE, Advice, Command, Hint
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, refusal, with_overrides
+from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
@@ -122,7 +122,7 @@ class Survey:
         found = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
         spoils_upgrade = self.params.package and not (self._is_urgent and not any(map(observed.status, errors)))
         is_needed = forms or spoils_upgrade or not self.reports or errors.keys() & self.params.timers.values()
-        return found if is_needed else _as_warning(found)
+        return found if is_needed else found.as_warning()
 
     def _stays_revoked(self) -> Finding:
         back = sorted({name for one in self.reports.values() for name in one.revoked})
@@ -148,7 +148,7 @@ class Survey:
         overrides = [one.rule for one in rules if one.rule in session.flags.override]
         if self._is_urgent and refusal(with_overrides(rules, overrides), ""):
             state.order = []
-            return [*map(_as_warning, rules)], []
+            return [one.as_warning() for one in rules], []
         return rules, [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
         ]
@@ -198,7 +198,3 @@ def _by_nodes(texts: Mapping[int, Sequence[str]]) -> dict[str, list[str]]:
     for text in dict.fromkeys(text for own in texts.values() for text in own):
         groups.setdefault(node_list([node for node, own in texts.items() if text in own]), []).append(printable(text))
     return groups
-
-
-def _as_warning(found: Finding) -> Finding:
-    return msgspec.structs.replace(found, verdict=Verdict.WARN) if found.verdict.refuses else found
