@@ -49,17 +49,12 @@ def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Add a learner. A learner causes replication traffic, but changes no quorum."""
     membership = observed.membership
-    known = node in membership.members
-    same = known and membership.nodes.get(node) == address
-    measured = f"node {node} is already a {observed.role(node)}" + (
-        "" if same or not known else f" at {_at(membership, node)}"
-    )
-    rule = finding(
-        "not-a-member",
-        not known or same,
-        measured if known else f"node {node} is not a member",
-        f"node {node} is not a member yet",
-    )
+    is_member = node in membership.members
+    is_elsewhere = is_member and membership.nodes.get(node) != address
+    measured = f"node {node} is already a {observed.role(node)}" if is_member else f"node {node} is not a member"
+    if is_elsewhere:
+        measured += f" at {_at(membership, node)}"
+    rule = finding("not-a-member", not is_elsewhere, measured, f"node {node} is not a member yet")
     action = _change(
         session,
         observed,
@@ -82,7 +77,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
     return replace(
         action,
         catches_up=node,
-        has_work=node not in membership.members,
+        has_work=not is_member,
         works=lambda after: (own := after.replication(node)) is not None and own.state == Flow.SNAPSHOT,
     )
 
@@ -257,10 +252,8 @@ def _change(
     findings = [has_leader(observed), config_settled(observed, None), *rules]
     changes = set(voters) != set(observed.membership.voters)
     if changes:
-        findings += [
-            _quorum("quorum-before", observed, observed.membership.voters),
-            _quorum("quorum-after", observed, voters),
-        ]
+        findings.append(_quorum("quorum-before", observed, observed.membership.voters))
+        findings.append(_quorum("quorum-after", observed, voters))
         findings += _even(voters)
     lowers = changes and after.failure_tolerance < before.failure_tolerance
 
@@ -338,11 +331,9 @@ def _even(voters: Collection[int]) -> list[Finding]:
 
 
 def _handover(observed: Observation, node: int) -> list[str]:
-    return (
-        [f"node {node} is the leader, and hands over leadership once the change is committed"]
-        if observed.leads(node)
-        else []
-    )
+    if not observed.leads(node):
+        return []
+    return [f"node {node} is the leader, and hands over leadership once the change is committed"]
 
 
 def _at(membership: Membership, node: int) -> str:

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
+from raftctl.actions.settling import Starting
 from raftctl.actions.survey import survey
 from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding, warning
@@ -26,7 +27,6 @@ from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
 from raftctl.config.file import read_config
 from raftctl.config.known_clusters import known_members, last_reached
-from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
 from raftctl.session import CREDENTIALS_HINT, Session
@@ -133,8 +133,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
     credentials is not polled again.
     """
     urls = [address.management for address in members.values()]
-    client, starting = session.engine_at(urls), session.deadline.within(STARTED_WITHIN_S)
-    is_noted = False
+    client, starting = session.engine_at(urls), Starting(session)
     answers = client.statuses_at(urls)
     while True:
         statuses = {
@@ -150,12 +149,9 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
                 raise error
         silent = sorted(members.keys() - statuses.keys())
         where = listed(members[node].management for node in silent)
-        if starting.is_over or not session.deadline.again(every_s=0.5):
+        if not starting.again(f" for {where}"):
             message = f"{node_list(silent, 'does', 'do')} not answer at {where}"
             raise CtlError("unreachable", message, unchanged=True, hint="start each node with an empty data directory")
-        if not is_noted:
-            session.output.note(f"waiting up to {starting.seconds:g} s for {where}")
-            is_noted = True
         answers = ask_again(client, answers)
 
 

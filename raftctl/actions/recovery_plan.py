@@ -4,7 +4,6 @@ kept, and writes the plan.
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
 from collections.abc import Mapping, Sequence
@@ -21,6 +20,7 @@ from raftctl.advice import Advice
 from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import TO_REPORT, Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId
+from raftctl.config.locking import write_synced
 from raftctl.config.paths import path_of
 from raftctl.config.reading import as_argument_error, read_bytes
 from raftctl.errors import CtlError, usage
@@ -124,9 +124,7 @@ def _write(path: Path, data: bytes) -> None:
     """
     try:
         with path.open("xb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
+            write_synced(file, data)
     except FileExistsError as error:
         raise usage(
             f"{path} already exists",

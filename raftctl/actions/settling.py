@@ -14,7 +14,7 @@ from typing import Final
 from raftctl.actions.action import Action
 from raftctl.checks.findings import TRANSIENT_RULES
 from raftctl.cluster.observation import Observation
-from raftctl.deadline import TRANSIENT_S, Deadline
+from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, Deadline
 from raftctl.session import Session
 
 _ELECTIONS: Final = 5
@@ -46,6 +46,24 @@ class Settling:
             return False
         if not self._is_noted:
             self._output.note(f"waiting up to {math.ceil(self._long.left_s)} s for the cluster to settle")
+            self._is_noted = True
+        return True
+
+
+class Starting:
+    """The time that nodes get to answer if they may have been started a moment ago."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._limit = session.deadline.within(STARTED_WITHIN_S)
+        self._is_noted = False
+
+    def again(self, for_what: str = "") -> bool:
+        """Wait a moment, and return whether to ask again. `for_what` ends a note about the wait, which is shown once."""
+        if self._limit.is_over or not self._session.deadline.again(every_s=0.5):
+            return False
+        if for_what and not self._is_noted:
+            self._session.output.note(f"waiting up to {self._limit.seconds:g} s{for_what}")
             self._is_noted = True
         return True
 

@@ -14,12 +14,12 @@ import msgspec
 
 from raft_engine.common.tls import with_https
 from raftctl.actions.new_cluster import ask_again, may_be_starting
+from raftctl.actions.settling import Starting
 from raftctl.advice import Advice
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import endpoint_url, with_port
 from raftctl.config.node_number import id_in
-from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
@@ -138,18 +138,15 @@ def _await_status(session: Session, client: HttpClusterClient, url: str) -> Node
     Raises:
         CtlError: The node does not answer in time.
     """
-    starting, is_noted = session.deadline.within(STARTED_WITHIN_S), False
+    starting = Starting(session)
     status = client.statuses_at([url])[url]
     while isinstance(status, CtlError):
-        if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
+        if not may_be_starting(status) or not starting.again(f" for {url}"):
             message = f"cannot ask the node for its addresses: {status.message}"
             # If the node is not trusted, typing its addresses would not help.
             is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)
             otherwise = None if is_not_trusted else f"or {_OTHERWISE}"
             raise CtlError(status.code, message, hint=Advice(status.hint or "start the node", otherwise))
-        if not is_noted:
-            session.output.note(f"waiting up to {starting.seconds:g} s for {url}")
-            is_noted = True
         status = ask_again(client, {url: status})[url]
     return status
 

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from raft_engine.common.durable import keep_attributes
 from raftctl.config.warning import warn
@@ -56,6 +56,13 @@ def inherit(descriptor: int, target: Path) -> None:
         warn(f"{target} belonged to user {owner} and now belongs to you; if that user needs it, change it back with chown")
 
 
+def write_synced(file: BinaryIO, data: bytes) -> None:
+    """Write data to an open file, and wait until the data is on disk."""
+    file.write(data)
+    file.flush()
+    os.fsync(file.fileno())
+
+
 def replace_file(target: Path, data: bytes) -> None:
     """Replace a file atomically, and keep its owner, group and mode. A file that is a mount point is overwritten instead."""
     try:
@@ -63,9 +70,7 @@ def replace_file(target: Path, data: bytes) -> None:
         try:
             with os.fdopen(handle, "wb") as file:
                 inherit(handle, target)
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
+                write_synced(file, data)
             Path(name).replace(target)
         except BaseException:
             Path(name).unlink(missing_ok=True)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from raft_engine.common.durable import sync_directory
 from raftctl import signals
 from raftctl.advice import Hint
-from raftctl.config.locking import inherit
+from raftctl.config.locking import inherit, write_synced
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
@@ -107,9 +107,7 @@ def _write_one(path: Path, file: NewFile) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
         inherit(descriptor, file.path)
-        opened.write(file.contents)
-        opened.flush()
-        os.fsync(opened.fileno())
+        write_synced(opened, file.contents)
 
 
 def _put(draft: Path, path: Path, *, replaces: bool) -> None:

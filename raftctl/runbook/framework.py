@@ -68,7 +68,7 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, ClassVar, Final, get_type_hints
+from typing import Any, ClassVar, Final, TypeVar, get_type_hints
 
 import msgspec
 
@@ -95,6 +95,8 @@ from raftctl.runbook.past_runs import PastRun, remember
 from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.session import Session
 from raftctl.text import listed, node_list
+
+T = TypeVar("T")
 
 Rules = Callable[["Run", Observation], Sequence[Finding]]
 """A function that returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
@@ -452,17 +454,18 @@ class Run:
 
         return again_with_lock
 
-    def wait(self, holds: Callable[[], object], seconds: float, otherwise: str, *, guarded: bool = False) -> None:
-        """Poll until `holds()`.
+    def wait(self, holds: Callable[[], T | None], seconds: float, otherwise: str, *, guarded: bool = False) -> T:
+        """Poll until `holds()` returns a true value, and return that value.
 
         Raises:
             CtlError: `not_observed`, with the message `otherwise`, if the time runs out. The errors of `poll`
                 are raised too.
         """
         again = self.poll(seconds, guarded=guarded)
-        while not holds():
+        while not (result := holds()):
             if not again():
                 raise CtlError("not_observed", otherwise)
+        return result
 
     # -- rules -------------------------------------------------------------------------------------
 

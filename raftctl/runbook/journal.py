@@ -31,7 +31,7 @@ import msgspec
 from raft_engine.common.durable import sync_directory
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
-from raftctl.config.locking import exclusive, replace_file
+from raftctl.config.locking import exclusive, replace_file, write_synced
 from raftctl.config.paths import state_path
 from raftctl.config.reading import decoded, read_bytes
 from raftctl.errors import CtlError, os_errors_as
@@ -471,9 +471,7 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
 def write_durably(path: Path, data: bytes) -> None:
     """Write a new file, which only its owner can read, and wait until it is on disk."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
+        write_synced(file, data)
     sync_directory(path.parent)
 
 

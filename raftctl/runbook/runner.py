@@ -26,7 +26,7 @@ from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
-from raftctl.actions.settling import Settling
+from raftctl.actions.settling import Settling, Starting
 from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
 from raftctl.checks.runs import command_of
@@ -34,7 +34,6 @@ from raftctl.client.context_members import addresses_in
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
@@ -325,8 +324,8 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken for a
     dead node.
     """
-    settling, starting = None, session.deadline.within(STARTED_WITHIN_S)
-    is_noted = with_full_timeout = False
+    settling, starting = None, Starting(session)
+    with_full_timeout = False
     seen = session.seen  # the command has just polled
     last: Planned | None = None
     while True:
@@ -334,7 +333,7 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
             observed = seen or _observe(session, runbook, last.observed if last else None, fully=with_full_timeout)
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
-            if not may_start or starting.is_over or not session.deadline.again(every_s=0.5):
+            if not may_start or not starting.again():
                 raise
             continue
         seen = None
@@ -354,12 +353,9 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
         settling = settling or Settling(session, observed)
         if failed <= TRANSIENT_RULES and settling.again(observed):
             continue
-        if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
+        missing = "; ".join(item.measured for item in last.plan.findings if item.verdict.refuses)
+        if not failed <= runbook.awaits or not starting.again(f": {missing}"):
             return last
-        if not is_noted:
-            missing = "; ".join(item.measured for item in last.plan.findings if item.verdict.refuses)
-            session.output.note(f"waiting up to {starting.seconds:g} s: {missing}")
-            is_noted = True
 
 
 def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fully: bool) -> Observation:

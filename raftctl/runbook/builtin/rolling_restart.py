@@ -53,6 +53,9 @@ class RestartParams(msgspec.Struct, frozen=True, kw_only=True):
     drivers: dict[int, str]
     timeout_s: float
 
+    def driver(self, node: int) -> str:
+        return self.drivers.get(node, "http")
+
 
 class RestartState(State, kw_only=True):
     """What a restart remembers.
@@ -95,8 +98,8 @@ class RollingRestart(Runbook):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         order = self._order(observed)
         for node in order:
-            check_driver(session, node, self.params.drivers.get(node, "http"))
-        inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
+            check_driver(session, node, self.params.driver(node))
+        inside = [node for node in order if self.params.driver(node) == "http"]
         state = RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         on_failure = "a failure or Ctrl-C starts the stopped node, and leaves the others as they are"
         notes = [*_what_is_reloaded(observed, inside), on_failure]
@@ -111,9 +114,7 @@ class RollingRestart(Runbook):
     def _plan_of(self, observed: Observation, state: RestartState, findings: list[Finding], notes: list[str]) -> Plan:
         def sentence(node: int) -> str:
             first = "transfer leadership, then " if observed.leads(node) else ""
-            return (
-                f"{first}{self.verb} node {node} ({self.params.drivers.get(node, 'http')}), and wait until it has caught up"
-            )
+            return f"{first}{self.verb} node {node} ({self.params.driver(node)}), and wait until it has caught up"
 
         return Plan(
             what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
@@ -129,7 +130,7 @@ class RollingRestart(Runbook):
 
     def step_of(self, node: int) -> Step:
         """Return the step that restarts one node. Other runbooks use this step too."""
-        driver = self.params.drivers.get(node, "http")
+        driver = self.params.driver(node)
         return Step(
             name=f"restart-{node}",
             title=f"{self.verb.title()} node {node} ({driver})",
@@ -178,8 +179,7 @@ class RollingRestart(Runbook):
     # -- one node ----------------------------------------------------------------------------------
 
     def _driver(self, run: Run, node: int) -> Driver:
-        name = self.params.drivers.get(node, "http")
-        return driver_of(run, node, name, self.params.timeout_s)
+        return driver_of(run, node, self.params.driver(node), self.params.timeout_s)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         """Check the driver of a node. The runbook for etcd overrides this method, because etcd has different drivers."""
@@ -231,7 +231,7 @@ class RollingRestart(Runbook):
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         nodes = node_list(data["restarted"])
         parts = [f"{self.verb.title()}ed {nodes} of cluster {data['cluster']}. All members have caught up."]
-        inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
+        inside = [node for node in data["restarted"] if self.params.driver(node) == "http"]
         if inside:
             parts.append(f"  reloaded:  node.toml of {node_list(inside)} (the processes were not restarted)")
         return parts

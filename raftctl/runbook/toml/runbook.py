@@ -176,33 +176,32 @@ class FileRunbook(Runbook):
     def steps(self) -> Sequence[Step]:
         found: list[Step] = []
         for number, (entry, on) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
-            each: list[int | None] = list(on) if entry.nodes is not None else [None]
-            found += [self._step(number, entry, node) for node in each]
+            found += [self._step(number, entry, node) for node in ([NO_NODE] if entry.nodes is None else on)]
         return found or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
-    def _step(self, number: int, entry: StepEntry, node: int | None) -> Step:
+    def _step(self, number: int, entry: StepEntry, node: int) -> Step:
         title = entry.name or entry.do
         return Step(
-            name=f"{number}-{entry.do}" + (f"-{node}" if node is not None else ""),
-            title=title + (f" (node {node})" if node is not None else ""),
+            name=f"{number}-{entry.do}" + (f"-{node}" if node else ""),
+            title=title + (f" (node {node})" if node else ""),
             do=partial(self._do, entry=entry, node=node, number=number),
             rules=self._rules_of(entry, node),
-            try_tools=lambda run: self._restart_step(entry, node or 0).try_tools(run) if entry.do == "restart" else None,
+            try_tools=lambda run: self._restart_step(entry, node).try_tools(run) if entry.do == "restart" else None,
             undo=self._undo_of(entry, node),
-            nodes=[] if node is None else [node],
-            why_gone=partial(why_gone, node or 0) if entry.do in {"drain", "restart"} else None,
-            driver=self._driver(entry, node or 0) if entry.do == "restart" else "",
+            nodes=[node] if node else [],
+            why_gone=partial(why_gone, node) if entry.do in {"drain", "restart"} else None,
+            driver=self._driver(entry, node) if entry.do == "restart" else "",
             stops=entry.do == "restart",
         )
 
-    def _rules_of(self, entry: StepEntry, node: int | None) -> Rules | None:
+    def _rules_of(self, entry: StepEntry, node: int) -> Rules | None:
         """Return the rules of a step that may stop its node.
 
         A file may stop the cluster on purpose, and raftctl does not know what a command does. So
         such a step is refused only if it is the first of a resumed run, when the cluster may
         differ from what the author of the file had in mind.
         """
-        if node is None or not (entry.do in {"restart", "command"} or (entry.do, entry.until) == ("manual", "down")):
+        if node == NO_NODE or not (entry.do in {"restart", "command"} or (entry.do, entry.until) == ("manual", "down")):
             return None
 
         def rules(run: Run, observed: Observation) -> list[Finding]:
@@ -220,7 +219,7 @@ class FileRunbook(Runbook):
 
     # -- doing -------------------------------------------------------------------------------------
 
-    def _do(self, run: Run, *, entry: StepEntry, node: int | None, number: int) -> str:
+    def _do(self, run: Run, *, entry: StepEntry, node: int, number: int) -> str:
         match entry.do:
             case "wait":
                 return self._wait(run, entry)
@@ -229,15 +228,15 @@ class FileRunbook(Runbook):
             case "manual":
                 return self._manual(run, entry, node)
             case "restart":
-                return self._restart(run, entry, node or 0)
+                return self._restart(run, entry, node)
             case "drain":
-                return drain(run, node or 0).summary
+                return drain(run, node).summary
             case "undrain":
-                return undrain(run, node or 0)
+                return undrain(run, node)
             case _:
                 return self._trigger(run, entry, node, number)
 
-    def _trigger(self, run: Run, entry: StepEntry, node: int | None, number: int) -> str:
+    def _trigger(self, run: Run, entry: StepEntry, node: int, number: int) -> str:
         """Run a trigger with its rules, and wait for its effect."""
 
         def send() -> Action:
@@ -247,52 +246,46 @@ class FileRunbook(Runbook):
             return action
 
         action = retry_on_leader_change(run, send)
-        again = run.poll(self._limit_s(entry))
-        while (seen := action.seen(run.client.observe())) is None:
-            if not again():
-                raise CtlError("not_observed", f"the request to {action.what} was accepted, but its effect was not seen")
-        return seen
+        otherwise = f"the request to {action.what} was accepted, but its effect was not seen"
+        return run.wait(lambda: action.seen(run.client.observe()), self._limit_s(entry), otherwise)
 
-    def _action(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Action:
+    def _action(self, run: Run, entry: StepEntry, node: int, number: int) -> Action:
         observed = run.session.observe()
         match entry.do:
             case "heartbeat":
                 return triggers.heartbeat(run.session, observed)
             case "snapshot":
-                return triggers.snapshot(run.session, observed, node or 0)
+                return triggers.snapshot(run.session, observed, node)
             case "elect":
-                return triggers.elect(run.session, observed, node or 0, pre_vote=True)
+                return triggers.elect(run.session, observed, node, pre_vote=True)
             case "transfer-leader":
-                return triggers.transfer_leader(run.session, observed, node or 0)
+                return triggers.transfer_leader(run.session, observed, node)
             case _:
                 upto = entry_of(entry, self._values(observed.cluster), f"step {number}")
-                return triggers.purge_log(run.session, observed, node or 0, upto, strict=False)
+                return triggers.purge_log(run.session, observed, node, upto, strict=False)
 
     def _wait(self, run: Run, entry: StepEntry) -> str:
         limit_s = self._limit_s(entry)
         if entry.until == "healthy":
             wait_until_healthy(run, limit_s)
             return "every member is up and has caught up"
-        again = run.poll(limit_s)
-        while (leader := run.client.observe().leader) is None:
-            if not again():
-                raise CtlError("not_observed", f"there is no leader after {human_seconds(limit_s)}")
+        leader = run.wait(lambda: run.client.observe().leader, limit_s, f"there is no leader after {human_seconds(limit_s)}")
         return f"node {leader.node_id} leads term {leader.term}"
 
-    def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> str:
-        values = {**self._values(self.state.cluster), "node": "" if node is None else node}
+    def _command(self, run: Run, template: str, entry: StepEntry, node: int) -> str:
+        values = {**self._values(self.state.cluster), "node": node or ""}
         where = f"step {entry.name or entry.do}"
         run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, run.quote)
         return "exit status 0"
 
-    def _manual(self, run: Run, entry: StepEntry, node: int | None) -> str:
-        values = {**self._values(self.state.cluster), "node": "" if node is None else node}
+    def _manual(self, run: Run, entry: StepEntry, node: int) -> str:
+        values = {**self._values(self.state.cluster), "node": node or ""}
         instruction = (entry.say or "").format_map(values)
         limit_s = self._limit_s(entry)
 
         def is_seen() -> bool:
             if entry.until in {"up", "down"}:
-                return is_up(run.client, node or 0) == (entry.until == "up")
+                return is_up(run.client, node) == (entry.until == "up")
             observed = run.client.observe()
             return observed.leader is not None if entry.until == "leader" else not not_healthy(observed)
 
@@ -312,13 +305,13 @@ class FileRunbook(Runbook):
         restart.state = self.state
         return restart.step_of(node)
 
-    def _undo_of(self, entry: StepEntry, node: int | None) -> Callable[[Run], object] | None:
+    def _undo_of(self, entry: StepEntry, node: int) -> Callable[[Run], object] | None:
         if entry.do == "command" and entry.undo:
             return partial(self._command, template=entry.undo, entry=entry, node=node)
         if entry.do == "drain":
-            return partial(undrain, node=node or 0)
+            return partial(undrain, node=node)
         if entry.do == "restart":
-            return self._restart_step(entry, node or 0).undo
+            return self._restart_step(entry, node).undo
         return None
 
     def _limit_s(self, entry: StepEntry) -> float:
@@ -343,6 +336,5 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
 
 def _goal(step: StepEntry) -> str:
     """Return the `until` of a step as a clause."""
-    return {"leader": "there is a leader", "healthy": "the cluster is healthy"}.get(
-        step.until or "", f"the node is {step.until}"
-    )
+    of_cluster = {"leader": "there is a leader", "healthy": "the cluster is healthy"}
+    return of_cluster.get(step.until or "", f"the node is {step.until}")
