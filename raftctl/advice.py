@@ -86,20 +86,16 @@ class Command:
         own = {name for name, value in {**self.options, **self.cluster_options}.items() if value}
         if "c" in own:  # the credentials of one context must not go to another
             return self
-        return self._but(
-            cluster_options={**self.cluster_options, **{key: options[key] for key in options if key not in own}}
-        )
+        added = {name: value for name, value in options.items() if name not in own}
+        return self._but(cluster_options={**self.cluster_options, **added})
 
     @property
     def argv(self) -> list[str]:
         """The argument list, beginning with the program."""
         arguments, options = [str(one) for one in self.arguments], _words(self.options)
         is_ambiguous = any(one.startswith("-") and one != "-" for one in arguments)
-        rest = (
-            [*options, *["--"] * is_ambiguous, *arguments]
-            if is_ambiguous or "config" in self.options
-            else [*arguments, *options]
-        )
+        options_first = is_ambiguous or "config" in self.options
+        rest = [*options, *["--"] * is_ambiguous, *arguments] if options_first else [*arguments, *options]
         return [*self.program.split(), *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:

@@ -468,9 +468,8 @@ def no_answer_error(observed: Observation) -> CtlError:
     errors = [node.error for node in observed.nodes if node.error]
     details = [f"{node.management} " * node.is_misplaced + node.error.detail for node in observed.nodes if node.error]
     codes = ["other_cluster" if error.code == SUPERSEDED else error.code for error in errors]
-    refused = next(
-        (code for code in codes if code not in {"unreachable", "not_an_endpoint", "other_cluster", NO_TIME}), None
-    )
+    unreached = {"unreachable", "not_an_endpoint", "other_cluster", NO_TIME}
+    refused = next((code for code in codes if code not in unreached), None)
     if refused is None and set(codes) == {"other_cluster"}:
         refused = "other_cluster"
     if refused is not None:

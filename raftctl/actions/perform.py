@@ -103,9 +103,8 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
         _do(session, actions, results)
     finally:
         if results:
-            _show_results(
-                session, actions, results, [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
-            )
+            not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
+            _show_results(session, actions, results, not_done)
     if left_out:
         session.exit_code = ExitCode.DEGRADED
 

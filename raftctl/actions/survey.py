@@ -7,6 +7,7 @@ therefore counts as down only if it accepts no connection.
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import compress
 
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
@@ -36,6 +37,4 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
         reasons |= {place: why for place in (address.management, address.raft) if place}
     timeout_s = session.settings.request_timeout_s
     listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
-    return SignsOfLife(
-        statuses, {place: reasons[place] for place, is_open in zip(reasons, listening, strict=True) if is_open}
-    )
+    return SignsOfLife(statuses, dict(compress(reasons.items(), listening)))

@@ -45,7 +45,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
     """
     status = reachable_status(observed, node)
     leader = observed.leader
-    leads = leader is not None and leader.node_id == node
+    leads = observed.leads(node)
     disturbs = not pre_vote and leader is not None and not leads
     hands_over = hands_over and disturbs
     manner = "" if pre_vote or hands_over else " without a pre-vote"
@@ -130,11 +130,8 @@ def heartbeat(session: Session, observed: Observation) -> Action:
 
     def seen(after: Observation) -> str | None:
         now = after.leader
-        acked = [
-            node_id
-            for node_id, target in after.targets.items()
-            if target.last_ack_ms_ago is not None and target.last_ack_ms_ago < since_s * 1000
-        ]
+        ages_ms = {node: target.last_ack_ms_ago for node, target in after.targets.items()}
+        acked = [node for node, age_ms in ages_ms.items() if age_ms is not None and age_ms < since_s * 1000]
         enough = now is not None and len({*acked, now.node_id} & {*after.membership.voters}) >= after.quorum.needed
         return f"acknowledged by {listed(acked)}" if enough else None
 
@@ -234,10 +231,9 @@ def purge_log(
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
-        reached_index = index_of(now.purged) if now is not None else 0
-        return (
-            "; ".join([f"purged up to {reached_index}{asked}", *more]) if now is not None and reached_index >= goal else None
-        )
+        if now is None or index_of(now.purged) < goal:
+            return None
+        return "; ".join([f"purged up to {index_of(now.purged)}{asked}", *more])
 
     return Action(
         name="purge_log",

@@ -457,11 +457,8 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
     urls = {address.management for address in choice.configuration.nodes.values()}
     for url, status in signs.statuses.items():
         is_in_its_place = url in urls and status.cluster == choice.cluster and has_predecessor(status.term)
-        if (
-            status.cluster_id != choice.cluster_id
-            and status.membership.configs
-            and (is_in_its_place or choice.cluster_id in status.continues)
-        ):
+        is_successor = is_in_its_place or choice.cluster_id in status.continues
+        if status.cluster_id != choice.cluster_id and status.membership.configs and is_successor:
             danger = (
                 f"a second recovery makes two clusters that both accept writes; if you intend that, add --override {rule}"
             )

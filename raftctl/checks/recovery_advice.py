@@ -214,9 +214,8 @@ def no_leader(observed: Observation) -> tuple[str, Hint]:
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])
-        return f"there is no leader, because the other nodes still use the old address of {numbers}", to_move(
-            observed, moved[0]
-        )
+        message = f"there is no leader, because the other nodes still use the old address of {numbers}"
+        return message, to_move(observed, moved[0])
     return "there is no leader", Advice(see("status"), "to start an election", Command("trigger elect", node=N))
 
 

@@ -66,9 +66,8 @@ def finishes_alone(command: Command) -> bool:
 
     Such a command changes no members, restores nothing, runs no runbook file, and asks no person.
     """
-    is_plain = {*command.options} <= {"blank", "only", "driver"} | {
-        name for name, value in command.options.items() if not value
-    }
+    given = {name for name, value in command.options.items() if value}
+    is_plain = given <= {"blank", "only", "driver"}
     return command.path in _FINISHED_ALONE and is_plain and command.options.get("driver") not in ("manual", "kubeadm")
 
 

@@ -146,11 +146,8 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     """
     node, leader = status.node_id, observed.leader
     if status.stopped or status.fatal is not None:
-        return [
-            finding(
-                "target-runs", False, f"the engine of node {node} is not running", "a running engine", hint=see("doctor")
-            )
-        ]
+        measured = f"the engine of node {node} is not running"
+        return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]
     followers = [one for one in observed.statuses if leader is not None and one.leader == leader.node_id]
     has_quorum = len({one.node_id for one in followers} & {*observed.membership.voters}) >= observed.quorum.needed
     if not pre_vote or leader is None or leader.node_id == node or not has_quorum:

@@ -39,9 +39,8 @@ def context_with(settings: Settings) -> str | None:
         with suppress(CtlError):
             typed = set(map(host_and_port, settings.endpoints))
             for name, entry in read_config().contexts.items():
-                if (entry.cert or entry.token_file) and typed & {
-                    host_and_port(url) for url in urls_in(" ".join(entry.endpoints))
-                }:
+                has_credentials = entry.cert or entry.token_file
+                if has_credentials and not typed.isdisjoint(map(host_and_port, urls_in(" ".join(entry.endpoints)))):
                     return name
     return None
 

@@ -101,10 +101,8 @@ class Discovery:
         answers = {url: answer for url, answer in answers.items() if url not in needless or not _is_silent(answer)}
         self._add_to_inventory(members)
         if self._http.has_time and _silent_leader(answers, members) is not None:
-            known = [url for url, answer in answers.items() if not _is_silent(answer)]
-            again = self._ask_all(
-                [url for url in known if url not in via], self._http.poll_timeout_s
-            )  # by now another node may lead
+            direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
+            again = self._ask_all(direct, self._http.poll_timeout_s)  # by now another node may lead
             same = {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
             # `same` omits replies from a different node behind a balancer, which would replace the first node's
             # reply.

@@ -254,9 +254,8 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    if cut_by is not None and (
-        isinstance(error, ConnectTimeoutError) if isinstance(error, NotSentError) else method == "GET"
-    ):
+    may_be_slow = isinstance(error, ConnectTimeoutError) if isinstance(error, NotSentError) else method == "GET"
+    if cut_by is not None and may_be_slow:
         return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cut_by)
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"

@@ -146,8 +146,8 @@ class Transport:
         with self._lock:
             if (tls, proxy) not in self._pools:
                 self._pools[tls, proxy] = httpx.HTTPTransport(
-                    verify=tls
-                    or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),  # for http: spares loading the system's authorities
+                    # For http, an empty context spares loading the system's authorities.
+                    verify=tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
                     proxy=proxy,
                     limits=httpx.Limits(keepalive_expiry=_KEEP_S),
                 )

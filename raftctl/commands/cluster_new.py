@@ -246,9 +246,8 @@ def _save_context(
         change_context(context[0], changed)
     elif not is_formed and name not in read_config().contexts:
         authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
-        add_context(
-            name, changed(ContextEntry(endpoints=tuple(one.url for one in others), cacert=authority, cert=certificate))
-        )
+        entry = ContextEntry(endpoints=tuple(one.url for one in others), cacert=authority, cert=certificate)
+        add_context(name, changed(entry))
         use_context(name)
 
 

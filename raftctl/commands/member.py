@@ -53,9 +53,8 @@ def add(
         return lambda: membership.add(session, observe(), node, members[node])
 
     promoting = [lambda: membership.promote(session, observe(), list(members))] if voter else []
-    perform_in_turn(
-        session, membership.add_all(session, planned, members, as_voters=voter), [*map(adding, members), *promoting]
-    )
+    whole = membership.add_all(session, planned, members, as_voters=voter)
+    perform_in_turn(session, whole, [*map(adding, members), *promoting])
 
 
 def set_address(
@@ -74,9 +73,8 @@ def set_address(
 def promote(session: Session, node: NodesArgument) -> None:
     """Turn learners that have caught up into voters."""
     observe = functools.partial(observe_settled, session)
-    perform(
-        session, [settled_plan(session, observe, lambda observed: membership.promote(session, observed, sorted({*node})))]
-    )
+    plan = functools.partial(membership.promote, session, nodes=sorted({*node}))
+    perform(session, [settled_plan(session, observe, plan)])
 
 
 def demote(session: Session, node: NodeArgument) -> None:

@@ -100,10 +100,9 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
         CtlError: `refused` if the chosen node still belongs to the old cluster.
     """
     for status in session.engine.statuses_at(urls).values():
-        if isinstance(status, NodeStatus) and (status.node_id, status.cluster_id) == (
-            recovery.chosen,
-            recovery.old_cluster_id,
-        ):
+        if not isinstance(status, NodeStatus):
+            continue
+        if status.node_id == recovery.chosen and status.cluster_id == recovery.old_cluster_id:
             raise CtlError(
                 "refused",
                 f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out",

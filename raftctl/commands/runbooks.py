@@ -86,30 +86,24 @@ def run(
     start(session, FileRunbook(params))
 
 
+def _find(file: str) -> Path:
+    """Return the file that was typed, or else the runbook or the installed example of that name."""
+    typed = path_of(file, "FILE", code="usage")
+    places = [typed]
+    if str(typed) != STANDARD_INPUT and not typed.suffix:
+        places.append(_directory() / f"{file}.toml")
+    if file.startswith("examples/"):  # the example in the help also works outside a clone
+        places.append(Path(sysconfig.get_path("data"), "share/raftctl", file))
+    return next(filter(os.path.exists, places), typed)  # Path.exists raises an error for a name that is too long
+
+
 def _load(session: Session, file: str) -> tuple[Path, str, RunbookFile]:
-    path = path_of(file, "FILE", code="usage")
-    if (
-        str(path) != STANDARD_INPUT
-        and not _exists(path)
-        and not path.suffix
-        and _exists(known := _directory() / f"{file}.toml")
-    ):
-        path = known
-    elif (
-        file.startswith("examples/")
-        and not _exists(path)
-        and _exists(installed := Path(sysconfig.get_path("data"), "share/raftctl", file))
-    ):
-        path = installed  # the example in the help also works outside a clone
+    path = _find(file)
     text = read_text(path)
     book = parse(text, str(path))
     for warning in warnings_of(book, text, str(path)):
         session.output.warn(warning)
     return path, text, book
-
-
-def _exists(path: Path) -> bool:
-    return os.path.exists(path)  # noqa: PTH110 (Path.exists raises an error for a name that is too long)
 
 
 def _directory() -> Path:

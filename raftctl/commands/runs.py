@@ -63,9 +63,8 @@ def list_runs(session: Session) -> None:
     if not items:
         session.output.note("no runs yet")
     titles = (*(name.upper() for name in _COLUMNS), "OUTCOME", "JOURNAL")
-    view = (
-        [Table([Column(title, spare={"BEGAN": 2, "COMMAND": 1}.get(title, 0)) for title in titles], rows)] if items else []
-    )
+    columns = [Column(title, spare={"BEGAN": 2, "COMMAND": 1}.get(title, 0)) for title in titles]
+    view = [Table(columns, rows)] if items else []
     session.output.show_items("runs", items, view, names=[item["run"] for item in items])
 
 

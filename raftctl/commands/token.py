@@ -66,9 +66,8 @@ def create(
     secret = created.secret.encode() + b"\n"
     with folder.together() if is_added else nullcontext():
         if not is_piped:
-            free = next(
-                one for number in itertools.count(2) if not (one := path.with_name(f"{name}-{number}.token")).exists()
-            )
+            numbered = (path.with_name(f"{name}-{number}.token") for number in itertools.count(2))
+            free = next(one for one in numbered if not one.exists())
             again = Command("token create", role, name, to=free, dir=directory)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if is_added:
@@ -215,9 +214,9 @@ def revoke(
             ),
         ]
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
-        if not approve(  # `folder_at` has checked --confirm
-            session, Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
-        ):
+        # `folder_at` has checked --confirm.
+        plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
+        if not approve(session, plan):
             return
         folder.change_tokens(revoke=gone)
     items = [{"id": line.id, "name": line.name, "role": line.role} for line in gone]

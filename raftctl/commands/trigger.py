@@ -109,10 +109,9 @@ def allow_next_revert(
     Normally, use rejoin-node, which does this for you. Stop the node first. The permission ends when it
     is used, when the node acknowledges a new entry, after --ttl, or when the leader changes.
     """
-    action = triggers.allow_next_revert(
-        session, session.observe_with_leader(), to, allow=allow, ttl_s=parse_duration(ttl, "--ttl", may_be_zero=True)
-    )
-    perform(session, [action])
+    observed = session.observe_with_leader()
+    ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)
+    perform(session, [triggers.allow_next_revert(session, observed, to, allow=allow, ttl_s=ttl_s)])
 
 
 def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:

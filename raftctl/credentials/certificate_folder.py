@@ -241,9 +241,8 @@ class CertificateFolder:
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
                 place = self._place_of(stem)
-                if not (self.path / f"{stem}.key").exists() and _read(place / f"{stem}.crt") == _read(
-                    self.certificate(stem)
-                ):
+                is_key_here = (self.path / f"{stem}.key").exists()
+                if not is_key_here and _read(place / f"{stem}.crt") == _read(self.certificate(stem)):
                     found[stem] = place
         return found
 
@@ -326,9 +325,8 @@ class CertificateFolder:
             node_id = wanted.stem.removeprefix("node-")
             example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
             raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
-        other = next(
-            (host for host in hosts if re.fullmatch(rf"(node|client)-[^.]*\.{re.escape(domain)}", owner_of(host))), None
-        )
+        certificate_name = re.compile(rf"(node|client)-[^.]*\.{re.escape(domain)}")
+        other = next((host for host in hosts if certificate_name.fullmatch(owner_of(host))), None)
         if other is not None and other != f"{wanted.stem}.{domain}":
             raise usage(f"{other} is the name of another certificate, not of a host", "name the machine by its address")
         return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))

@@ -92,9 +92,8 @@ def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> 
     With `advertises`, a node with an IPv4 address listens on all addresses too, like a node with a host name.
     """
     listen, advertise = machine, ""
-    if not _is_address(machine.host) or (
-        advertises and ":" not in machine.host
-    ):  # on its own machine, a name often resolves to a loopback address
+    # On its own machine, a name often resolves to a loopback address.
+    if not _is_address(machine.host) or (advertises and ":" not in machine.host):
         listen = machine._replace(host="0.0.0.0")  # noqa: S104 (TLS is required)
         advertise = f'\n[advertise]\nraft = "{machine.raft}"\nmanagement = "{machine.url}"\n'
     return (
@@ -111,9 +110,8 @@ def machine_in(folder: Path) -> Machine | None:
     try:
         settings = parse_toml(read_text(folder / SETTINGS_FILE), SETTINGS_FILE)
         addresses = settings["listen"] | settings.get("advertise", {})
-        return parse_machine(f"{settings['node_id']}={addresses['management'].removeprefix('https://')}")._replace(
-            raft_port=int(addresses["raft"].rpartition(":")[2])
-        )
+        machine = parse_machine(f"{settings['node_id']}={addresses['management'].removeprefix('https://')}")
+        return machine._replace(raft_port=int(addresses["raft"].rpartition(":")[2]))
     except (OSError, ValueError, LookupError, TypeError, AttributeError, CtlError):
         return None
 

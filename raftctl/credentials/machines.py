@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.paths import config_path, path_of
@@ -12,13 +14,11 @@ from raftctl.errors import CtlError
 
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
     """Return the context that `cluster new` made for a directory. That context has the cluster's name and trusts its CA."""
-    try:
+    with suppress(CtlError):
         domain, authority = folder.domain, folder.certificate("ca").resolve()
         for name, entry in read_config().contexts.items():
             if name.lower() == domain and path_of(entry.cacert or "", "cacert", config_path().parent).resolve() == authority:
                 return name, entry
-    except CtlError:
-        pass
     return None
 
 

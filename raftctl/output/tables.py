@@ -195,9 +195,8 @@ def _by_rich(table: Table, width: int, *, color: bool) -> str:
         )
     buffer = io.StringIO()
     colors: Final = "standard" if color else None
-    Console(file=buffer, width=_ANY_WIDTH, height=1, force_terminal=color, no_color=not color, color_system=colors).print(
-        rich_table
-    )
+    console = Console(file=buffer, width=_ANY_WIDTH, height=1, force_terminal=color, no_color=not color, color_system=colors)
+    console.print(rich_table)
     return "\n".join(line.rstrip() for line in buffer.getvalue().removesuffix("\n").split("\n"))
 
 

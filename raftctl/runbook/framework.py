@@ -227,9 +227,8 @@ class Runbook(abc.ABC):
 
     def _goal_of(self, params: msgspec.Struct) -> str:
         wanted = {name: value for name, value in msgspec.structs.asdict(params).items() if name not in _MEANS}
-        return hashlib.sha256(
-            msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
-        ).hexdigest()
+        encoded = msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
+        return hashlib.sha256(encoded).hexdigest()
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (overrides need them)
         """Return the progress with which to continue a run whose journal is gone, or None to start anew."""
@@ -634,9 +633,10 @@ class Run:
                 if trouble.code in _STOPS or trouble.code == "point_of_no_return":
                     break
             else:
-                self.write(
-                    "note" if failed else "undo_done", step=step.name, **({"message": "rolled back"} if failed else {})
-                )
+                if failed:
+                    self.write("note", step=step.name, message="rolled back")
+                else:
+                    self.write("undo_done", step=step.name)
         return failed
 
     def _are_independent(self, one: Step, other: Step) -> bool:

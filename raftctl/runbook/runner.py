@@ -655,12 +655,8 @@ def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile
     elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
         raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
     elif undo and file.outcome != "done":
-        _show_undone(
-            session,
-            journal,
-            f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})",
-            changed=False,
-        )
+        message = f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
+        _show_undone(session, journal, message, changed=False)
     else:
         hint = see("runs show", file.run_id)
         raise CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])

@@ -66,9 +66,8 @@ class ApplyState(RestartState, kw_only=True):
 
     def rolling_restart(self, timeout_s: float) -> RollingRestart:
         """Return the runbook whose rules and steps restart the nodes."""
-        runbook = RollingRestart(
-            RestartParams(only=self.order, drivers=dict.fromkeys(self.order, "ssh"), timeout_s=timeout_s)
-        )
+        params = RestartParams(only=self.order, drivers=dict.fromkeys(self.order, "ssh"), timeout_s=timeout_s)
+        runbook = RollingRestart(params)
         runbook.state = self
         return runbook
 

@@ -217,10 +217,9 @@ class FinishRecovery(Runbook):
                 run.guard()
                 run.client.set_voters(self._voters(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        voters = self.state.voters = self._voters(
-            reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters")
-        )
-        return are("voter", voters)
+        observed = reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters")
+        self.state.voters = self._voters(observed)
+        return are("voter", self.state.voters)
 
     def _prove(self, run: Run) -> str:
         proofs = self.state.proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
@@ -230,7 +229,7 @@ class FinishRecovery(Runbook):
         """Return the named nodes and the other voters that are up."""
         observed = run.client.observe()
         nodes = {*self.params.members, *filter(observed.is_up, observed.membership.voters)}
-        return [node for node in sorted(nodes) if observed.leader is None or node != observed.leader.node_id]
+        return [node for node in sorted(nodes) if not observed.leads(node)]
 
     # -- the receipt -------------------------------------------------------------------------------
 

@@ -41,9 +41,8 @@ class ManualDriver(Driver):
             polls = 0 if self._is_up() else polls + 1
             return polls >= POLLS_UNTIL_DOWN
 
-        is_gone = (
-            status_if_up(self.run.client, self.node) is None
-        )  # a process with a stopped engine still locks the directory
+        # A process with a stopped engine still locks the directory.
+        is_gone = status_if_up(self.run.client, self.node) is None
         self._ask(f"stop the process of node {self.node}", seen, "stop", is_so=is_gone)
 
     def _wipe(self, order: WipeOrder) -> str:

@@ -258,9 +258,8 @@ def warnings_of(file: RunbookFile, text: str, where: str) -> Iterator[str]:
     """Yield a warning for each command that may expect a shell."""
     for number, step in enumerate(file.steps, 1):
         for key in ("run", "undo"):
-            yield from doubts_about(
-                getattr(step, key) or "", {*file.parameters, *BUILT_IN}, f"{place_of(text, where, number, key)}: {key}"
-            )
+            place = f"{place_of(text, where, number, key)}: {key}"
+            yield from doubts_about(getattr(step, key) or "", {*file.parameters, *BUILT_IN}, place)
 
 
 def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, str]:
