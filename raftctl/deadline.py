@@ -122,6 +122,14 @@ class TimeoutMeaning(NamedTuple):
             return "Has no effect here."
         return f"{self.what} (default {_shown(self.seconds)}; with 0, try once)."
 
+    @property
+    def difference(self) -> str:
+        """How the option differs from its common description, or an empty string."""
+        if self.seconds is None or self == TimeoutMeaning():
+            return ""
+        default = f"Default: {_shown(self.seconds)}."
+        return default if self.what == _IN_ALL else f"{self.what}. {default}"
+
 
 def timeout_means(seconds: float | None, what: str = _IN_ALL) -> Callable[[F], F]:
     """Decorate the function of a command for which `--timeout` is not simply a limit of

@@ -12,7 +12,7 @@ from typing import Any, Final
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.cli.reference import USUAL_TIMEOUT_HELP, without_notation
+from raftctl.cli.reference import own_timeout, without_notation
 from raftctl.command_table import (
     COMMANDS,
     PANELS,
@@ -252,7 +252,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
     page, unsupported = _page(ctx), unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
-        if record is None or (_is_common(parameter) and not _is_own_timeout(command, parameter)):
+        if record is None or (_is_common(parameter) and not (parameter.name == TIMEOUT_NAME and own_timeout(command))):
             continue
         left, text = without_notation(record)
         if parameter.name in unsupported:
@@ -268,12 +268,6 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
 
 def _is_common(parameter: Any) -> bool:
     return getattr(parameter, "rich_help_panel", None) == GLOBAL_PANEL
-
-
-def _is_own_timeout(command: Any, parameter: Any) -> bool:
-    """Return whether the parameter is `--timeout` and has a special meaning for this command."""
-    is_root = getattr(command.callback, "raftctl_function", None) is None
-    return parameter.name == TIMEOUT_NAME and not is_root and parameter.help not in USUAL_TIMEOUT_HELP
 
 
 def _write_section(formatter: Any, title: str, rows: Rows) -> None:

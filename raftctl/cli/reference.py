@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
-
-import typer
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator
+from typing import Any
 
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.command_table import PANELS, PREFERRED, example_of
-from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
-from raftctl.deadline import TimeoutMeaning
+from raftctl.command_table import COMMANDS, PANELS, PREFERRED, example_of
+from raftctl.commands.options import GLOBAL_PANEL
+from raftctl.deadline import timeout_meaning_of
 from raftctl.output.document import FORMER_NAMES
-
-USUAL_TIMEOUT_HELP: Final = frozenset({TimeoutMeaning().help, TimeoutMeaning(None).help})
-"""The texts of `--timeout` that the help of a single command does not repeat."""
 
 
 def reference(root: Any, context: Any, *, with_exit_codes: bool = True) -> str:
@@ -42,12 +38,17 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
                 yield from _tree(name, command, context)
 
 
-def _tree(name: str, command: Any, context: Any) -> Iterator[str]:
-    """Yield the reference of a command, or of all commands of a group."""
-    if getattr(command.callback, "raftctl_function", None) is not None and name not in PREFERRED:
-        yield from _command(name, command, context)
-    for sub, subcommand in getattr(command, "commands", {}).items():
-        yield from _tree(f"{name} {sub}", subcommand, context)
+def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, str]] = ()) -> Iterator[str]:
+    """Yield the reference of a command, or of a group. An option that all commands of the group have is listed once."""
+    if COMMANDS[name].function and name not in PREFERRED:
+        yield from _command(name, command, context, of_group)
+    subcommands = getattr(command, "commands", {})
+    counts = Counter(record for one in subcommands.values() for record in help_records(one, context, "option"))
+    shared = [record for record, count in counts.items() if count == len(subcommands) > 1]
+    if shared:
+        yield from [f"### {name}", "", f"Every `{name}` command accepts:", "", *_listed(shared)]
+    for sub, subcommand in subcommands.items():
+        yield from _tree(f"{name} {sub}", subcommand, context, shared)
 
 
 def _explain(command: Any) -> Iterator[str]:
@@ -89,16 +90,20 @@ def _former_names() -> Iterator[str]:
     yield ""
 
 
-def _command(name: str, command: Any, context: Any) -> Iterator[str]:
-    own = typer.Context(command, info_name=name, parent=context)
+def _command(name: str, command: Any, context: Any, of_group: Container[tuple[str, str]]) -> Iterator[str]:
     yield from [f"### {name}", "", command.help.strip(), ""]
-    common = help_records(command, own, "option", GLOBAL_PANEL)
-    timeout = [
-        (left, text) for left, text in common if left.startswith(f"--{TIMEOUT_NAME} ") and text not in USUAL_TIMEOUT_HELP
-    ]
-    yield from _listed([*help_records(command, own, "argument"), *help_records(command, own, "option"), *timeout])
+    options = [record for record in help_records(command, context, "option") if record not in of_group]
+    if timeout := own_timeout(command):
+        options.append(("--timeout TIME", timeout))
+    yield from _listed([*help_records(command, context, "argument"), *options])
     if example_of(name) != f"raftctl {name}":
         yield from [f"Example: `{example_of(name)}`", ""]
+
+
+def own_timeout(command: Any) -> str:
+    """Return what is special about `--timeout` for a command, or an empty string."""
+    function = getattr(command.callback, "raftctl_function", None)
+    return timeout_meaning_of(function).difference if function else ""
 
 
 def without_notation(record: tuple[str, str]) -> tuple[str, str]:

@@ -22,7 +22,7 @@ from raftctl.commands.credential_steps import (
     tell_to_deliver,
     to_apply,
 )
-from raftctl.commands.options import CertDirOption, DaysOption, RenewOption, argument, option
+from raftctl.commands.options import CertDirOption, RenewOption, argument, option
 from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -53,7 +53,7 @@ _FILE_ENDINGS: Final = frozenset({".crt", ".cer", ".cert", ".pem", ".der", ".key
 def ca(
     session: Session,
     domain: Annotated[str | None, option("--domain NAME", "Name of the cluster, as in node.toml.")] = None,
-    days: DaysOption = None,
+    days: Annotated[int | None, option("--days N", "Days of validity; default: 3650.", min=1)] = None,
     renew: RenewOption = False,
     drop_earlier: Annotated[
         bool, option("--drop-earlier", "Trust only the newest CA; renew all certificates first.")
@@ -90,7 +90,9 @@ def node(
     session: Session,
     nodes: Annotated[list[str], argument("ID[=HOST,…]...", "Node id, and the addresses of its machine.")],
     host: Annotated[list[str] | None, option("--host HOST", "Address to add to every certificate; repeatable.")] = None,
-    days: DaysOption = None,
+    days: Annotated[
+        int | None, option("--days N", "Days of validity; default: 365, or as before for a renewal.", min=1)
+    ] = None,
     renew: RenewOption = False,
     directory: CertDirOption = None,
 ) -> None:
@@ -154,7 +156,9 @@ def client(
     role: Annotated[
         str | None, option("--role ROLE", "Role to record in the tokens file: monitor, read, write, operate or admin.")
     ] = None,
-    days: DaysOption = None,
+    days: Annotated[
+        int | None, option("--days N", "Days of validity; default: 90, or as before for a renewal.", min=1)
+    ] = None,
     renew: RenewOption = False,
     new_id: Annotated[
         bool, option("--new-id", "Make a second certificate; the first stays valid until you revoke it.")

@@ -61,10 +61,7 @@ def new(
     admin: Annotated[str, option("--admin NAME", "Name in the admin's certificate.")] = "admin",
     renew: Annotated[bool, option("--renew", "The same as cert renew.", hidden=True)] = False,
     days: Annotated[
-        int | None,
-        option(
-            "--days N", "Days that the certificates are valid; default: 365 for a node, 90 for a client.", min=1, max=36500
-        ),
+        int | None, option("--days N", "Days of validity; default: 365 for a node, 90 for a client.", min=1, max=36500)
     ] = None,
     directory: CertDirOption = None,
 ) -> None:

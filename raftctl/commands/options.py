@@ -70,15 +70,8 @@ DirOption = Annotated[
     Path | None, option("--dir DIR", "Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.")
 ]
 CertDirOption = Annotated[
-    Path | None, option("--dir DIR", "Directory of the certificates; default: the context's with -c, otherwise certs.")
-]
-DaysOption = Annotated[
-    int | None,
-    option(
-        "--days N",
-        "Days of validity; default: 3650 for a CA. A new node gets 365, a new client 90, others the same as before.",
-        min=1,
-    ),
+    Path | None,
+    option("--dir DIR", "Certificate directory; default: ./certs, or the context's if -c is given or ./certs is missing."),
 ]
 RenewOption = Annotated[bool, option("--renew", "Overwrite the existing files.")]
 RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=complete_runs)]
