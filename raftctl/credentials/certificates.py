@@ -51,7 +51,7 @@ def new_authority(domain: str, days: int) -> Pair:
     key = ec.generate_private_key(ec.SECP256R1())
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     name = _name(f"{domain[: _COMMON_NAME_MAX - 12]} CA {own.digest.hex()[:8]}")
-    builder = _builder(name, name, key.public_key(), _now() + dt.timedelta(days=days))
+    builder = _builder(name, name, key.public_key(), _after(days))
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_key_usage(signs_certificates=True), critical=True)
     builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(domain)]), critical=False)
@@ -71,7 +71,7 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
     """
     issuer, issuer_key = _signer(authority)
     key = ec.generate_private_key(ec.SECP256R1())
-    not_after = min(_now() + dt.timedelta(days=days), issuer.not_valid_after_utc)
+    not_after = min(_after(days), issuer.not_valid_after_utc)
     builder = _builder(_name(names[0][:_COMMON_NAME_MAX]), issuer.subject, key.public_key(), not_after)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_key_usage(signs_certificates=False), critical=True)
@@ -153,6 +153,12 @@ def _general_name(name: str) -> x509.GeneralName:
 
 def _name(common: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)])
+
+
+def _after(days: int) -> dt.datetime:
+    """Return the time after some days, but no later than the year 9999, which is the last that a certificate can name."""
+    now = _now()
+    return now + dt.timedelta(days=min(days, (dt.date.max - now.date()).days - 1))
 
 
 def _now() -> dt.datetime:

@@ -259,3 +259,9 @@ def test_a_client_has_one_role_in_the_tokens_file_and_other_lines_stay(raftctl, 
     assert [*lines[:2], NEW_BELOW, *lines[2:]] == (folder / "tokens").read_text("ascii").splitlines()
     assert "role 'root'" in raftctl("cert client carl --role root", code=2).err
     assert not (folder / "client-carl.crt").exists()
+
+
+def test_no_certificate_lasts_beyond_the_year_9999(raftctl, tmp_path):
+    for command in ("ca --domain orders", "node 1=10.0.0.1", "client alice", "renew node-1"):
+        made = raftctl(f"cert {command} --days 9999999999 --dir {tmp_path / 'lasting'} -o json").data["items"]
+        assert made[0]["not_after"].startswith("9999-")
