@@ -68,12 +68,7 @@ def address_of(body: schema.AddressBody) -> NodeAddress:
 def expectation_of(body: schema.ExpectBody | None) -> Expectation:
     if body is None:
         return NOTHING_EXPECTED
-    return Expectation(
-        term=body.term,
-        leader=None if body.leader is None else NodeId(body.leader),
-        membership_log_id=None if body.membership_log_id is None else log_id_of(body.membership_log_id),
-        last_log_id=None if body.last_log_id is None else log_id_of(body.last_log_id),
-    )
+    return msgspec.convert(body, Expectation, from_attributes=True)
 
 
 def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
@@ -210,10 +205,7 @@ def action_reply(
 
 
 def barrier_reply(outcome: BarrierOutcome) -> schema.BarrierReply:
-    log_id = outcome.log_id
-    return schema.BarrierReply(
-        schema.LogIdBody(log_id.term, log_id.node_id, log_id.index), sorted(int(node_id) for node_id in outcome.acked_by)
-    )
+    return schema.BarrierReply(schema.LogIdBody(*msgspec.structs.astuple(outcome.log_id)), sorted(outcome.acked_by))
 
 
 def _plain(value: object) -> object:

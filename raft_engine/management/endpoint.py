@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any, Final, get_type_hints
 
 import msgspec
 
@@ -44,7 +44,8 @@ class Call(msgspec.Struct, frozen=True):
         return expectation_of(body.expect)
 
 
-Handler = Callable[[Call], Awaitable[Reply]]
+Handler = Callable[..., Awaitable[Reply]]
+"""A function that takes a `Call`, and optionally its decoded `body`."""
 
 
 class Description(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,7 +91,7 @@ class Endpoint(Description, frozen=True, kw_only=True):
         is_logged: Returns whether a change with this body goes into the audit log.
     """
 
-    handle: Handler
+    handle: Callable[[Call], Awaitable[Reply]]
     body_bytes_max: int = JSON_BODY_BYTES_MAX
     default_wait_s: float = DEFAULT_WAIT_S
     has_tag: bool = False
@@ -109,12 +110,21 @@ class Routes:
         self.endpoints: list[Endpoint] = []
 
     def add(self, route: str, role: Role, summary: str, **fields: Any) -> Callable[[Handler], Handler]:
-        """Return a decorator for the handler of `route`, such as `GET /livez`. `fields` are those of `Endpoint`."""
+        """Return a decorator for the handler of `route`, such as `GET /livez`. `fields` are those of `Endpoint`.
+
+        By default, a mutation takes the query parameter `forward`. Its request has the type of the
+        handler's parameter `body`, or is a plain `Mutation` if there is no such parameter.
+        """
         method, path = route.split()
 
-        def register(handle: Handler) -> Handler:
+        def register(handler: Handler) -> Handler:
+            body_type = get_type_hints(handler).get("body")
+            handle = handler if body_type is None else lambda call: handler(call, call.body)
+            if method != "GET":
+                fields.setdefault("request", body_type or schema.Mutation)
+                fields.setdefault("query", ("forward",))
             self.endpoints.append(Endpoint(method=method, path=path, role=role, summary=summary, handle=handle, **fields))
-            return handle
+            return handler
 
         return register
 

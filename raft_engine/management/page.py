@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.management.access import Role
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.request_response import Reply
 
 _FILES: Final = Path(__file__).parent / "page_files"
@@ -40,15 +40,12 @@ def _hash(text: str) -> str:
     return "sha256-" + base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
 
 
+routes: Final = Routes()
+
+
+@routes.add("GET /", Role.OPEN, "A page that shows the cluster in a browser.", replies={200: "text/html"})
 async def _show(_call: Call) -> Reply:
     return page()
 
 
-PAGE: Final = Endpoint(
-    method="GET",
-    path="/",
-    role=Role.OPEN,
-    summary="A page that shows the cluster in a browser.",
-    handle=_show,
-    replies={200: "text/html"},
-)
+PAGE: Final = routes.endpoints[0]

@@ -49,14 +49,11 @@ def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
     "PUT /v1/new-cluster",
     Role.ADMIN,
     "Upload part of a backup (at most 700 KiB) to an empty node. The last part starts a new cluster.",
-    request=schema.NewClusterRequest,
     is_logged=_is_first_or_last,
-    query=("forward",),
     replies={200: schema.NewClusterReply},
     codes=("already_initialized", "precondition_failed", "would_lose", "storage_failed", "start_failed"),
 )
-async def new_cluster(call: Call) -> Reply:
-    body: schema.NewClusterRequest = call.body
+async def new_cluster(call: Call, body: schema.NewClusterRequest) -> Reply:
     if body.offset + len(body.data) > body.size_bytes:
         raise malformed("the uploaded part extends past the backup's size_bytes")
     async with call.context.lifecycle_lock:
@@ -69,30 +66,27 @@ async def new_cluster(call: Call) -> Reply:
     "POST /v1/backup",
     Role.OPERATE,
     "Create a backup with every write acknowledged so far, to download by its id. 202 means that it is not finished yet.",
-    request=schema.BackupRequest,
     query=("wait", "forward"),
     replies={200: schema.BackupReply, 202: schema.BackupReply},
     codes=_BEGIN_CODES,
 )
-async def begin(call: Call) -> Reply:
-    return await _begin(call, as_stream=False)
+async def begin(call: Call, body: schema.BackupRequest) -> Reply:
+    return await _begin(call, body, as_stream=False)
 
 
 @routes.add(
     "POST /v1/backup-stream",
     Role.OPERATE,
     "Begin a backup that is created while it is downloaded in order. Size and checksum come with its last parts.",
-    request=schema.BackupRequest,
     query=("wait", "forward"),
     replies={200: schema.BackupReply, 202: schema.BackupReply},
     codes=_BEGIN_CODES,
 )
-async def begin_stream(call: Call) -> Reply:
-    return await _begin(call, as_stream=call.context.node.has_store)
+async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
+    return await _begin(call, body, as_stream=call.context.node.has_store)
 
 
-async def _begin(call: Call, *, as_stream: bool) -> Reply:
-    body: schema.BackupRequest = call.body
+async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> Reply:
     context = call.context
     context.check_expectation(body.expect)
     raft, store = context.raft(), context.node.store
@@ -181,9 +175,7 @@ def _attachment(about: BackupDescription) -> tuple[bytes, bytes]:
     return b"content-disposition", b'attachment; filename="%b"' % file_name(about).encode()
 
 
-@routes.action(
-    "DELETE /v1/backup/{id}", Role.OPERATE, "Release a backup, so that the node can free its space.", request=schema.Mutation
-)
+@routes.action("DELETE /v1/backup/{id}", Role.OPERATE, "Release a backup, so that the node can free its space.")
 async def drop(call: Call) -> Reply:
     backup_id = call.path["id"]
     was_there = await call.context.backups.drop(backup_id)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from raft_engine.management import schema
@@ -32,17 +33,17 @@ _WRITE_CODES: Final = (
 )
 _READ_CODES: Final = ("no_leader", "no_quorum", "recovering", "blank", "timed_out", "raft_stopped", "shutting_down")
 
+_write: Final = partial(
+    Description, role=Role.WRITE, query=WRITE_QUERY, replies={200: schema.WriteReply}, codes=_WRITE_CODES
+)
+
 KV_ENDPOINTS: Final = (
-    Description(
+    _write(
         method="PUT",
         path=ITEM,
-        role=Role.WRITE,
         summary="Write a value. The reply follows when it is durable on a quorum and applied here.",
         request=OCTETS,
-        query=WRITE_QUERY,
         headers=("If-Match", "If-None-Match"),
-        replies={200: schema.WriteReply},
-        codes=_WRITE_CODES,
     ),
     Description(
         method="GET",
@@ -54,15 +55,11 @@ KV_ENDPOINTS: Final = (
         replies={200: OCTETS, 304: ""},
         codes=("key_not_found", "precondition_failed", *_READ_CODES),
     ),
-    Description(
+    _write(
         method="DELETE",
         path=ITEM,
-        role=Role.WRITE,
         summary="Delete a key, whether it exists or not.",
-        query=WRITE_QUERY,
         headers=("If-Match", "If-None-Match"),
-        replies={200: schema.WriteReply},
-        codes=_WRITE_CODES,
     ),
     Description(
         method="GET",
@@ -73,15 +70,11 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.KeyValueList},
         codes=_READ_CODES,
     ),
-    Description(
+    _write(
         method="POST",
         path=COLLECTION,
-        role=Role.WRITE,
         summary="Execute several operations as one atomic entry.",
         request=schema.OperationsRequest,
-        query=WRITE_QUERY,
-        replies={200: schema.WriteReply},
-        codes=_WRITE_CODES,
     ),
     Description(
         method="DELETE",

@@ -40,11 +40,9 @@ routes: Final = Routes()
     "POST /v1/membership/learners",
     Role.ADMIN,
     "Add a learner, which replicates everything and does not vote. Leader only.",
-    request=schema.LearnerRequest,
     codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CHANGES),
 )
-async def add_learner(call: Call) -> Reply:
-    body: schema.LearnerRequest = call.body
+async def add_learner(call: Call, body: schema.LearnerRequest) -> Reply:
     check_address(str(body.id), body.raft, body.management)
     node_id, address = NodeId(body.id), call.context.node.tls.secured(NodeAddress(body.raft, body.management))
     raft = _leading(call)
@@ -92,11 +90,9 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
     "POST /v1/membership/voters",
     Role.ADMIN,
     "Change the voters by joint consensus; every new voter must be a learner. Leader only.",
-    request=schema.VotersRequest,
     codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
 )
-async def change_voters(call: Call) -> Reply:
-    body: schema.VotersRequest = call.body
+async def change_voters(call: Call, body: schema.VotersRequest) -> Reply:
     if body.voters is None and not body.add and not body.remove:
         raise malformed("nothing to change", "the body needs either the field voters, or add or remove")
     outcome = await call.context.raft().change_membership(
@@ -118,11 +114,9 @@ async def change_voters(call: Call) -> Reply:
     "POST /v1/membership/addresses",
     Role.ADMIN,
     "Change the addresses of a voter or a learner. Leader only.",
-    request=schema.AddressRequest,
     codes=_CHANGES,
 )
-async def set_address(call: Call) -> Reply:
-    body: schema.AddressRequest = call.body
+async def set_address(call: Call, body: schema.AddressRequest) -> Reply:
     node_id = NodeId(body.id)
     check_address(str(node_id), body.raft, body.management)
     address = call.context.node.tls.secured(NodeAddress(body.raft, body.management))
@@ -138,7 +132,6 @@ async def set_address(call: Call) -> Reply:
     "DELETE /v1/membership/{id}",
     Role.ADMIN,
     "Remove a voter or a learner. Leader only.",
-    request=schema.Mutation,
     codes=("empty_membership", *_CHANGES),
 )
 async def remove_member(call: Call) -> Reply:

@@ -22,7 +22,6 @@ routes: Final = Routes()
     "POST /v1/node/stop-raft",
     Role.ADMIN,
     "Hand over leadership and stop the Raft engine; the endpoint stays up.",
-    request=schema.Mutation,
     codes=("precondition_failed",),
 )
 async def stop_raft(call: Call) -> Reply:
@@ -39,7 +38,6 @@ async def stop_raft(call: Call) -> Reply:
     "POST /v1/node/start-raft",
     Role.ADMIN,
     "Start the Raft engine again.",
-    request=schema.Mutation,
     codes=("precondition_failed", "storage_failed", "start_failed", "fatal"),
 )
 async def start_raft(call: Call) -> Reply:
@@ -56,13 +54,10 @@ async def start_raft(call: Call) -> Reply:
     "POST /v1/node/wipe",
     Role.ADMIN,
     "Retire log, snapshots and state machine and keep the vote. Only while the engine is stopped.",
-    request=schema.WipeRequest,
-    query=("forward",),
     replies={200: schema.WipeReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
-async def wipe(call: Call) -> Reply:
-    body: schema.WipeRequest = call.body
+async def wipe(call: Call, body: schema.WipeRequest) -> Reply:
     context = call.context
     node = context.node
     async with context.lifecycle_lock:
@@ -80,13 +75,10 @@ async def wipe(call: Call) -> Reply:
     "POST /v1/node/restore",
     Role.ADMIN,
     "Undo a wipe, unless entries were acknowledged since. Only while the engine is stopped.",
-    request=schema.RestoreRequest,
-    query=("forward",),
     replies={200: schema.RestoreReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
-async def restore(call: Call) -> Reply:
-    body: schema.RestoreRequest = call.body
+async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
     context = call.context
     async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
@@ -99,14 +91,11 @@ async def restore(call: Call) -> Reply:
     "POST /v1/node/retire",
     Role.ADMIN,
     "Retire the whole data directory, including the vote, and start empty with a new incarnation. Use it for an older copy.",
-    request=schema.RetireRequest,
-    query=("forward",),
     replies={200: schema.ActionReply},
     codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
 )
-async def retire(call: Call) -> Reply:
+async def retire(call: Call, body: schema.RetireRequest) -> Reply:
     """Retire the data directory. A repeated request finds another incarnation, and changes nothing."""
-    body: schema.RetireRequest = call.body
     context = call.context
     node, retired = context.node, ""
     async with context.lifecycle_lock:
@@ -146,13 +135,10 @@ async def list_retired(call: Call) -> Reply:
     "POST /v1/node/remove-retired",
     Role.ADMIN,
     "Delete retired data, unless it may be the only copy of a write or, without discard, an undo may need it.",
-    request=schema.RemoveRetiredRequest,
-    query=("forward",),
     replies={200: schema.ActionReply},
     codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
-async def remove_retired(call: Call) -> Reply:
-    body: schema.RemoveRetiredRequest = call.body
+async def remove_retired(call: Call, body: schema.RemoveRetiredRequest) -> Reply:
     context = call.context
     async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
@@ -213,7 +199,6 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
     "POST /v1/shutdown",
     Role.ADMIN,
     "End the process.",
-    request=schema.Mutation,
     query=("wait", "forward"),
     replies={202: schema.ActionReply},
     codes=("precondition_failed",),

@@ -14,7 +14,7 @@ import msgspec
 
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.endpoint import Call, Description, Endpoint
+from raft_engine.management.endpoint import Call, Description, Routes
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS
 from raft_engine.management.request_response import Reply
@@ -65,18 +65,15 @@ _HEADERS: Final[dict[str, str]] = {
 }
 
 
+routes: Final = Routes()
+
+
+@routes.add("GET /openapi.json", Role.MONITOR, "This description.", replies={200: "application/json"})
 async def describe(_call: Call) -> Reply:
     return Reply(200, description_json())
 
 
-DESCRIPTION: Final = Endpoint(
-    method="GET",
-    path="/openapi.json",
-    role=Role.MONITOR,
-    summary="This description.",
-    handle=describe,
-    replies={200: "application/json"},
-)
+DESCRIPTION: Final = routes.endpoints[0]
 
 
 @cache

@@ -25,11 +25,9 @@ routes: Final = Routes()
     "POST /v1/trigger/elect",
     Role.OPERATE,
     "Campaign now.",
-    request=schema.ElectRequest,
     codes=("not_voter", "election_lost", "pre_vote_refused", "transfer_in_progress", *ANY_NODE),
 )
-async def elect(call: Call) -> Reply:
-    body: schema.ElectRequest = call.body
+async def elect(call: Call, body: schema.ElectRequest) -> Reply:
     outcome = await call.context.raft().trigger.elect(body.pre_vote, wait_s=call.wait_s, expect=call.expect)
     return acted(call, "elect", {"pre_vote": body.pre_vote}, outcome)
 
@@ -38,7 +36,6 @@ async def elect(call: Call) -> Reply:
     "POST /v1/trigger/heartbeat",
     Role.OPERATE,
     "Send a heartbeat to every member now; effective.acked_by lists the nodes that answered. Leader only.",
-    request=schema.Mutation,
     codes=("no_quorum", "leadership_lost", "timed_out", *LEADER_ONLY),
 )
 async def heartbeat(call: Call) -> Reply:
@@ -50,7 +47,6 @@ async def heartbeat(call: Call) -> Reply:
     "POST /v1/trigger/snapshot",
     Role.OPERATE,
     "Take a snapshot that covers everything applied now.",
-    request=schema.Mutation,
     codes=("snapshot_deferred", *ANY_NODE),
 )
 async def snapshot(call: Call) -> Reply:
@@ -62,11 +58,9 @@ async def snapshot(call: Call) -> Reply:
     "POST /v1/trigger/purge-log",
     Role.ADMIN,
     "Purge log entries up to `upto`, inclusive, as far as the snapshot covers them; effective has upto and freed_bytes.",
-    request=schema.PurgeLogRequest,
     codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
 )
-async def purge_log(call: Call) -> Reply:
-    body: schema.PurgeLogRequest = call.body
+async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
     outcome = await call.context.raft().trigger.purge_log(
         LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect
     )
@@ -78,7 +72,6 @@ async def purge_log(call: Call) -> Reply:
     "POST /v1/trigger/transfer-leader",
     Role.OPERATE,
     "Transfer leadership to another voter. If the target does not take over, the leader continues. Leader only.",
-    request=schema.TransferLeaderRequest,
     codes=(
         "is_leader",
         "not_voter",
@@ -92,8 +85,7 @@ async def purge_log(call: Call) -> Reply:
         *LEADER_ONLY,
     ),
 )
-async def transfer_leader(call: Call) -> Reply:
-    body: schema.TransferLeaderRequest = call.body
+async def transfer_leader(call: Call, body: schema.TransferLeaderRequest) -> Reply:
     outcome = await call.context.raft().trigger.transfer_leader(NodeId(body.to), wait_s=call.wait_s, expect=call.expect)
     return acted(call, "transfer_leader", {"to": body.to}, outcome)
 
@@ -102,11 +94,9 @@ async def transfer_leader(call: Call) -> Reply:
     "POST /v1/trigger/allow-next-revert",
     Role.ADMIN,
     "Allow a member to return once with less data than it acknowledged, or withdraw the permission. Leader only.",
-    request=schema.AllowNextRevertRequest,
     codes=("node_not_found", "is_leader", *LEADER_ONLY),
 )
-async def allow_next_revert(call: Call) -> Reply:
-    body: schema.AllowNextRevertRequest = call.body
+async def allow_next_revert(call: Call, body: schema.AllowNextRevertRequest) -> Reply:
     outcome = await call.context.raft().trigger.allow_next_revert(
         NodeId(body.to), body.allow, body.ttl_ms / 1000, expect=call.expect
     )
@@ -118,7 +108,6 @@ async def allow_next_revert(call: Call) -> Reply:
     "POST /v1/init",
     Role.ADMIN,
     "Form the cluster with its initial members. With `abort`, discard a preparation that was never started.",
-    request=schema.InitRequest,
     codes=(
         "already_initialized",
         "not_in_members",
@@ -128,8 +117,7 @@ async def allow_next_revert(call: Call) -> Reply:
         "shutting_down",
     ),
 )
-async def init(call: Call) -> Reply:
-    body: schema.InitRequest = call.body
+async def init(call: Call, body: schema.InitRequest) -> Reply:
     context = call.context
     if body.abort == bool(body.members):
         raise malformed("give either members, or abort: true")
@@ -152,11 +140,9 @@ async def init(call: Call) -> Reply:
     "PATCH /v1/runtime-config",
     Role.ADMIN,
     "Switch automatic elections, heartbeats or pre-vote on and off.",
-    request=schema.RuntimeConfigRequest,
     codes=("precondition_failed", "raft_stopped", "shutting_down"),
 )
-async def runtime_config(call: Call) -> Reply:
-    body: schema.RuntimeConfigRequest = call.body
+async def runtime_config(call: Call, body: schema.RuntimeConfigRequest) -> Reply:
     context = call.context
     raft = context.raft()
     context.check_expectation(body.expect)
