@@ -15,6 +15,7 @@ import errno
 import os
 import random
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from raft_engine.testing.sim.disk import SimDisk, SimFiles
@@ -60,42 +61,32 @@ class FailingFiles(SimFiles):
         self._do_anyway: Callable[[], None] | None = None
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
-        halves = {Extent.HALF_DONE: data[: len(data) // 2], Extent.DONE: data}
-        happens = halves.get(self._extent)
-        self._do_anyway = None if happens is None else lambda: SimFiles.pwrite(self, descriptor, happens, offset)
-        super().pwrite(descriptor, data, offset)
+        write = partial(super().pwrite, descriptor, offset=offset)
+        self._attempt(partial(write, data), half=partial(write, data[: len(data) // 2]))
 
     def cut(self, descriptor: int, size: int) -> None:
-        self._do_anyway = self._whole(lambda: SimFiles.cut(self, descriptor, size))
-        super().cut(descriptor, size)
-
-    def fdatasync(self, descriptor: int) -> None:
-        self._do_anyway = lambda: self._half_sync(self._node(descriptor))
-        super().fdatasync(descriptor)
-
-    def fsync(self, descriptor: int) -> None:
-        self._do_anyway = lambda: self._half_sync(self._node(descriptor))
-        super().fsync(descriptor)
-
-    def fsync_dir(self, path: Path) -> None:
-        self._do_anyway = lambda: self._half_sync(self._existing(path))
-        super().fsync_dir(path)
+        self._attempt(partial(super().cut, descriptor, size))
 
     def rename(self, source: Path, target: Path) -> None:
-        self._do_anyway = self._whole(lambda: SimFiles.rename(self, source, target))
-        super().rename(source, target)
+        self._attempt(partial(super().rename, source, target))
 
     def unlink(self, path: Path) -> None:
-        self._do_anyway = self._whole(lambda: SimFiles.unlink(self, path))
-        super().unlink(path)
+        self._attempt(partial(super().unlink, path))
 
     def mkdir(self, path: Path) -> None:
-        self._do_anyway = self._whole(lambda: SimFiles.mkdir(self, path))
-        super().mkdir(path)
+        self._attempt(partial(super().mkdir, path))
 
     def rmdir(self, path: Path) -> None:
-        self._do_anyway = self._whole(lambda: SimFiles.rmdir(self, path))
-        super().rmdir(path)
+        self._attempt(partial(super().rmdir, path))
+
+    def _attempt(self, call: Callable[[], None], half: Callable[[], None] | None = None) -> None:
+        """Make a call that may be the failing one. Without `half`, it takes effect completely or not at all."""
+        self._do_anyway = {Extent.DONE: call, Extent.HALF_DONE: half}.get(self._extent)
+        call()
+
+    def _sync(self, name: str, node: int, path: Path) -> None:
+        self._do_anyway = partial(self._half_sync, node)
+        super()._sync(name, node, path)
 
     def _count(self, name: str, path: Path) -> None:
         if self.failed is not None:
@@ -107,10 +98,6 @@ class FailingFiles(SimFiles):
         if name in _CHANGES and self._do_anyway is not None:
             self._do_anyway()
         raise OSError(self._error, os.strerror(self._error), str(path))
-
-    def _whole(self, call: Callable[[], None]) -> Callable[[], None] | None:
-        """A call that changes a name or a size takes effect completely or not at all."""
-        return call if self._extent is Extent.DONE else None
 
     def _half_sync(self, node: int) -> None:
         """Write the part that reaches the disk, before the failed sync drops the rest."""

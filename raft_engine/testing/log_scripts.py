@@ -15,7 +15,6 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.errors import StorageError
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import REASON_CHARACTERS_MAX
 from raft_engine.storage.interface import LogState, LogStorage
@@ -24,7 +23,7 @@ from raft_engine.storage.log.seal import BATCH_SEAL_BYTES, SEAL_BYTES
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.sim.disk import SECTOR_BYTES
-from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read
+from raft_engine.testing.storage_cases.given import Opened, blanks, entry, log_id, membership_entry, read
 from raft_engine.types.entry import HEADER_BYTES, Entry
 from raft_engine.types.entry_batches import decode_records
 from raft_engine.types.hard_state import HardState, Recovery
@@ -105,29 +104,16 @@ def look(log: LogStorage) -> LogView:
     return LogView(state, log.hard_state(), b"".join(found.record for found in entries))
 
 
-class OpenedLog:
-    """A log, with the function that opens it again."""
-
-    def __init__(self, open_log: Callable[[], LogStorage]) -> None:
-        self._open_log = open_log
-        self._log: LogStorage | None = open_log()
+class OpenedLog(Opened[LogStorage]):
+    """A log that is synced before it is opened again."""
 
     @property
     def log(self) -> LogStorage:
-        if self._log is None:
-            raise StorageError("the log could not be opened again", path=str(DATA))
-        return self._log
+        return self.store
 
-    def reopen(self) -> None:
-        """Stop properly and start again."""
+    def reopen(self) -> LogStorage:
         self.log.sync()
-        self.close()
-        self._log = self._open_log()
-
-    def close(self) -> None:
-        if self._log is not None:
-            self._log.close()
-            self._log = None
+        return super().reopen()
 
 
 def log_subject(open_log: OpenLog) -> Subject[OpenedLog, LogView]:

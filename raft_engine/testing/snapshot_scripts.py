@@ -14,12 +14,11 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.errors import StorageError
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import SnapshotStorage
 from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
-from raft_engine.testing.storage_cases.given import log_id, stored
+from raft_engine.testing.storage_cases.given import Opened, log_id, stored
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
@@ -38,27 +37,8 @@ class SnapshotView(msgspec.Struct, frozen=True):
         return f"{self.last_log_id}, chunks of {[len(chunk) for chunk in self.chunks]} bytes"
 
 
-class OpenedSnapshots:
-    """A snapshot store, with the function that opens it again."""
-
-    def __init__(self, open_store: Callable[[], SnapshotStorage]) -> None:
-        self._open_store = open_store
-        self._store: SnapshotStorage | None = open_store()
-
-    @property
-    def store(self) -> SnapshotStorage:
-        if self._store is None:
-            raise StorageError("the snapshots could not be opened again", path=str(DATA))
-        return self._store
-
-    def reopen(self) -> None:
-        self.close()
-        self._store = self._open_store()
-
-    def close(self) -> None:
-        if self._store is not None:
-            self._store.close()
-            self._store = None
+class OpenedSnapshots(Opened[SnapshotStorage]):
+    """The snapshot store on which the calls of a script work."""
 
 
 SnapshotCall = Call[OpenedSnapshots, SnapshotView]

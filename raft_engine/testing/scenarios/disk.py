@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from raft_engine.core.commands import AppendEntries, PurgeLog, SaveHardState, TruncateLog
 from raft_engine.core.state import Restored
@@ -13,7 +14,6 @@ from raft_engine.runtime.log_worker import LogCommand
 from raft_engine.storage.log.outline import memberships_in
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
 from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
@@ -83,9 +83,7 @@ def restored_from(disk: DiskImage, machine: Machine, snapshot: SnapshotMeta | No
     if snapshot is not None and not disk.holds(snapshot.last_log_id):
         disk.entries.clear()
         disk.purged = snapshot.last_log_id
-    runs: list[tuple[LogIndex, Term, NodeId]] = []
-    for entry in disk.entries:
-        if not runs or runs[-1][1] != entry.term:
-            runs.append((entry.index, entry.term, entry.node_id))
+    firsts = [next(run) for _, run in groupby(disk.entries, key=lambda entry: entry.term)]
+    runs = tuple((entry.index, entry.term, entry.node_id) for entry in firsts)
     memberships = tuple(memberships_in(disk.entries))
-    return Restored(disk.hard_state, disk.purged, disk.last, tuple(runs), memberships, snapshot or NO_SNAPSHOT, machine.last)
+    return Restored(disk.hard_state, disk.purged, disk.last, runs, memberships, snapshot or NO_SNAPSHOT, machine.last)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -103,6 +103,42 @@ def read(log: LogStorage, first: int, last: int) -> list[Entry]:
 def reopened(log: LogStorage, open_log: OpenLog) -> LogStorage:
     log.close()
     return open_log()
+
+
+class Opened(Generic[Store]):
+    """A store, with the function that opens it again."""
+
+    def __init__(self, open_store: Callable[[], Store]) -> None:
+        self._open_store: Callable[[], Store] = open_store
+        self._store: Store | None = open_store()
+
+    @property
+    def store(self) -> Store:
+        if self._store is None:
+            raise StorageError("it could not be opened again", path="the store")
+        return self._store
+
+    def reopen(self) -> Store:
+        self.close()
+        self._store = self._open_store()
+        return self._store
+
+    def close(self) -> None:
+        if self._store is not None:
+            self._store.close()
+            self._store = None
+
+
+def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable[[Callable[[], Store]], None]:
+    """Make a case as `on_new_store` does. The check also gets a function that closes the store and opens it again."""
+
+    @wraps(check)
+    def case(open_store: Callable[[], Store]) -> None:
+        opened = Opened(open_store)
+        check(opened.store, opened.reopen)
+        opened.close()
+
+    return case
 
 
 def on_new_store(check: Callable[[Store], None]) -> Callable[[Callable[[], Store]], None]:

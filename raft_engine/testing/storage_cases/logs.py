@@ -22,6 +22,7 @@ from raft_engine.testing.storage_cases.given import (
     reopened,
     run,
     stored,
+    with_reopen,
     write,
 )
 from raft_engine.types.entry import Entry
@@ -52,46 +53,43 @@ def check_a_new_log_has_no_vote(log: LogStorage) -> None:
 # --- logs: the hard state -------------------------------------------------------------------------
 
 
-def check_a_saved_vote_is_read_back(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_a_saved_vote_is_read_back(log: LogStorage, reopen: OpenLog) -> None:
     saved = HardState(Vote(Term(3), NodeId(2), committed=True))
     log.save_hard_state(saved)
     log.sync()
     assert log.hard_state() == saved
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.hard_state() == saved
-    log.close()
 
 
-def check_the_last_saved_hard_state_counts(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_the_last_saved_hard_state_counts(log: LogStorage, reopen: OpenLog) -> None:
     for term in range(1, 8):
         log.save_hard_state(HardState(Vote(Term(term), NodeId(1), committed=False)))
         if term % 2:
             log.sync()
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.hard_state().vote.term == 7
-    log.close()
 
 
-def check_the_recovery_marker_is_kept_and_cleared(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_the_recovery_marker_is_kept_and_cleared(log: LogStorage, reopen: OpenLog) -> None:
     vote = Vote(Term(4), NodeId(1), committed=False)
     marked = HardState(vote, Recovery(log_id(4, 99), "rejoin of node 1"))
     log.save_hard_state(marked)
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.hard_state() == marked
     log.save_hard_state(HardState(vote))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.hard_state() == HardState(vote)
-    log.close()
 
 
-def check_the_hard_state_outlives_every_change_of_the_log(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_the_hard_state_outlives_every_change_of_the_log(log: LogStorage, reopen: OpenLog) -> None:
     saved = HardState(Vote(Term(9), NodeId(3), committed=False))
     log.save_hard_state(saved)
     write(log, blanks(1, 20))
@@ -99,9 +97,8 @@ def check_the_hard_state_outlives_every_change_of_the_log(open_log: OpenLog) -> 
     log.purge(log_id(1, 5))
     log.reset(log_id(9, 50))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.hard_state() == saved
-    log.close()
 
 
 # --- logs: appending and reading ------------------------------------------------------------------
@@ -171,24 +168,22 @@ def check_entries_that_are_not_there_are_refused(log: LogStorage) -> None:
     assert read(log, 5, 10) == blanks(5, 10)
 
 
-def check_large_and_small_entries_live_together(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_large_and_small_entries_live_together(log: LogStorage, reopen: OpenLog) -> None:
     entries = [entry(1, index, bytes([index]) * size) for index, size in enumerate((0, 1, 200_000, 3, 70_000, 0), 1)]
     write(log, entries)
     assert read(log, 1, 6) == entries
-    log = reopened(log, open_log)
+    log = reopen()
     assert read(log, 1, 6) == entries
-    log.close()
 
 
-def check_many_batches_between_syncs_all_last(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_many_batches_between_syncs_all_last(log: LogStorage, reopen: OpenLog) -> None:
     for first in range(1, 100, 3):
         log.append(blanks(first, first + 2))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert read(log, 1, 99) == blanks(1, 99)
-    log.close()
 
 
 # --- logs: the state ------------------------------------------------------------------------------
@@ -206,29 +201,27 @@ def check_the_state_names_purged_and_last(log: LogStorage) -> None:
     assert (log.state().purged, log.state().last) == (log_id(3, 8), log_id(3, 8))
 
 
-def check_the_last_id_is_known_after_everything_is_purged(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_the_last_id_is_known_after_everything_is_purged(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 5, term=2))
     log.purge(log_id(2, 5))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state() == LogState(log_id(2, 5), log_id(2, 5))
     write(log, blanks(6, 7, term=2))
     assert read(log, 6, 7) == blanks(6, 7, term=2)
-    log.close()
 
 
-def check_memberships_of_the_live_log_are_found_in_order(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_memberships_of_the_live_log_are_found_in_order(log: LogStorage, reopen: OpenLog) -> None:
     write(log, [membership_entry(1, 1, 1), *blanks(2, 3), membership_entry(1, 4, 1, 2), membership_entry(2, 5, 1, 2, 3)])
     assert log.state().memberships == (stored(1, 1, 1), stored(1, 4, 1, 2), stored(2, 5, 1, 2, 3))
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().memberships == (stored(1, 1, 1), stored(1, 4, 1, 2), stored(2, 5, 1, 2, 3))
-    log.close()
 
 
-def check_memberships_go_with_their_entries(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_memberships_go_with_their_entries(log: LogStorage, reopen: OpenLog) -> None:
     write(log, [membership_entry(1, 1, 1), *blanks(2, 3), membership_entry(1, 4, 1, 2), membership_entry(1, 5, 2)])
     log.truncate(LogIndex(4))
     log.sync()
@@ -236,34 +229,32 @@ def check_memberships_go_with_their_entries(open_log: OpenLog) -> None:
     log.purge(log_id(1, 1))
     log.sync()
     assert log.state().memberships == (stored(1, 4, 1, 2),)
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().memberships == (stored(1, 4, 1, 2),)
-    log.close()
 
 
-def check_memberships_are_found_in_a_long_log(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_memberships_are_found_in_a_long_log(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 999))
     write(log, [membership_entry(1, 1000, 1, 2)])
     write(log, blanks(1001, 2000))
     assert log.state().memberships == (stored(1, 1000, 1, 2),)
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().memberships == (stored(1, 1000, 1, 2),)
-    log.close()
 
 
-def check_runs_name_every_leader_of_the_live_log(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_runs_name_every_leader_of_the_live_log(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 3, term=1) + blanks(4, 4, term=2))
     write(log, blanks(5, 6, term=2))
     write(log, blanks(7, 9, term=5))
     assert log.state().runs == (run(1, 1), run(4, 2), run(7, 5))
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().runs == (run(1, 1), run(4, 2), run(7, 5))
-    log.close()
 
 
-def check_runs_follow_purge_and_truncation(open_log: OpenLog) -> None:
+@with_reopen
+def check_runs_follow_purge_and_truncation(log: LogStorage, reopen: OpenLog) -> None:
     shapes: list[tuple[int, int, tuple[LogRun, ...]]] = [
         (1, 9, (run(2, 1), run(4, 2), run(7, 5))),
         (3, 9, (run(4, 2), run(7, 5))),
@@ -271,7 +262,6 @@ def check_runs_follow_purge_and_truncation(open_log: OpenLog) -> None:
         (5, 6, (run(6, 2),)),
         (6, 6, ()),
     ]
-    log = open_log()
     write(log, blanks(1, 3, term=1) + blanks(4, 6, term=2) + blanks(7, 9, term=5))
     ids = {item.index: item.log_id for item in read(log, 1, 9)}
     for purged, last, runs in shapes:
@@ -279,20 +269,18 @@ def check_runs_follow_purge_and_truncation(open_log: OpenLog) -> None:
         log.truncate(LogIndex(last))
         log.sync()
         assert log.state().runs == runs, (purged, last)
-        log = reopened(log, open_log)
+        log = reopen()
         assert log.state().runs == runs, (purged, last)
-    log.close()
 
 
-def check_the_whole_state_is_there_after_reopening(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_the_whole_state_is_there_after_reopening(log: LogStorage, reopen: OpenLog) -> None:
     saved = HardState(Vote(Term(3), NodeId(1), committed=True))
     log.save_hard_state(saved)
     write(log, [membership_entry(1, 1, 1), *blanks(2, 7, term=3)])
     before = log.state()
-    log = reopened(log, open_log)
+    log = reopen()
     assert (log.state(), log.hard_state()) == (before, saved)
-    log.close()
 
 
 # --- logs: purging --------------------------------------------------------------------------------
@@ -317,17 +305,16 @@ def check_purging_a_prefix_keeps_the_rest(log: LogStorage) -> None:
     assert refuses(lambda: log.read(LogIndex(4), LogIndex(5), 100))
 
 
-def check_purging_beyond_the_end_moves_the_log(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_purging_beyond_the_end_moves_the_log(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 10))
     log.purge(log_id(3, 20))
     log.sync()
     assert log.state() == LogState(log_id(3, 20), log_id(3, 20))
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state() == LogState(log_id(3, 20), log_id(3, 20))
     write(log, blanks(21, 22, term=3))
     assert read(log, 21, 22) == blanks(21, 22, term=3)
-    log.close()
 
 
 @on_new_store
@@ -340,16 +327,15 @@ def check_an_older_purge_changes_nothing(log: LogStorage) -> None:
     assert read(log, 7, 10) == blanks(7, 10)
 
 
-def check_a_purged_log_is_the_same_after_reopening(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_a_purged_log_is_the_same_after_reopening(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 50))
     for upto in (7, 20, 49):
         log.purge(log_id(1, upto))
         log.sync()
-        log = reopened(log, open_log)
+        log = reopen()
         assert (log.state().purged, log.state().last) == (log_id(1, upto), log_id(1, 50))
         assert read(log, upto + 1, 50) == blanks(upto + 1, 50)
-    log.close()
 
 
 # --- logs: truncating -----------------------------------------------------------------------------
@@ -391,65 +377,60 @@ def check_truncating_everything_leaves_an_empty_log(open_log: OpenLog) -> None:
     _truncated(open_log, after=0, left=0)
 
 
-def check_a_shorter_suffix_replaces_a_longer_one(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_a_shorter_suffix_replaces_a_longer_one(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 3) + [entry(1, index, b"old" * 50) for index in range(4, 30)])
     log.truncate(LogIndex(3))
     write(log, blanks(4, 5, term=2))
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().last == log_id(2, 5)
     assert read(log, 1, 5) == blanks(1, 3) + blanks(4, 5, term=2)
-    log.close()
 
 
-def check_truncating_back_to_the_purged_entry_leaves_an_empty_log(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_truncating_back_to_the_purged_entry_leaves_an_empty_log(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 10))
     log.purge(log_id(1, 4))
     log.truncate(LogIndex(4))
     log.sync()
     assert log.state() == LogState(log_id(1, 4), log_id(1, 4))
     write(log, blanks(5, 6, term=2))
-    log = reopened(log, open_log)
+    log = reopen()
     assert (log.state().purged, log.state().last) == (log_id(1, 4), log_id(2, 6))
     assert read(log, 5, 6) == blanks(5, 6, term=2)
-    log.close()
 
 
 # --- logs: resetting ------------------------------------------------------------------------------
 
 
-def check_a_reset_log_goes_on_after_the_snapshot(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_a_reset_log_goes_on_after_the_snapshot(log: LogStorage, reopen: OpenLog) -> None:
     write(log, [membership_entry(1, 1, 1), *blanks(2, 9)])
     log.reset(log_id(7, 100))
     log.sync()
     assert log.state() == LogState(log_id(7, 100), log_id(7, 100))
     write(log, blanks(101, 103, term=7))
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state() == LogState(log_id(7, 100), log_id(7, 103), (run(101, 7),))
-    log.close()
 
 
-def check_a_log_can_be_reset_to_an_index_inside_it(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_a_log_can_be_reset_to_an_index_inside_it(log: LogStorage, reopen: OpenLog) -> None:
     write(log, blanks(1, 20, term=1))
     log.reset(log_id(2, 10))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state() == LogState(log_id(2, 10), log_id(2, 10))
     write(log, blanks(11, 12, term=2))
     assert read(log, 11, 12) == blanks(11, 12, term=2)
-    log.close()
 
 
-def check_an_empty_log_can_be_reset(open_log: OpenLog) -> None:
-    log = open_log()
+@with_reopen
+def check_an_empty_log_can_be_reset(log: LogStorage, reopen: OpenLog) -> None:
     log.reset(log_id(3, 30))
     log.sync()
-    log = reopened(log, open_log)
+    log = reopen()
     assert log.state().last == log_id(3, 30)
-    log.close()
 
 
 # --- logs: what must stay hidden ------------------------------------------------------------------
@@ -493,12 +474,13 @@ def check_every_live_index_has_the_id_that_runs_say(log: LogStorage) -> None:
     assert state.purged == log_id(1, 2)
 
 
-def check_random_operations_agree_with_a_list(open_log: OpenLog) -> None:
+@with_reopen
+def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) -> None:
     """Do a few hundred random appends, truncations, purges and resets, with some restarts. The
     order is always the same.
     """
     chance = random.Random(20)  # noqa: S311 (the same operations every time)
-    log, model, purged, term = open_log(), list[Entry](), BEFORE_LOG, 1
+    model, purged, term = list[Entry](), BEFORE_LOG, 1
     for step in range(300):
         last = model[-1].log_id if model else purged
         choice = chance.random()
@@ -523,11 +505,10 @@ def check_random_operations_agree_with_a_list(open_log: OpenLog) -> None:
             model = []
         log.sync()
         if chance.random() < 0.1:
-            log = reopened(log, open_log)
+            log = reopen()
         state = log.state()
         assert (state.purged, state.last) == (purged, model[-1].log_id if model else purged), step
         assert read(log, purged.index + 1, state.last.index) == model, step
-    log.close()
 
 
 @on_new_store

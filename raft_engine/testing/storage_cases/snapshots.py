@@ -16,6 +16,7 @@ from raft_engine.testing.storage_cases.given import (
     on_new_store,
     refuses,
     stored,
+    with_reopen,
 )
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import (
@@ -67,16 +68,14 @@ def check_two_builds_of_the_same_state_have_different_ids(snapshots: SnapshotSto
     assert snapshots.newest() == second
 
 
-def check_the_newest_snapshot_is_kept(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@with_reopen
+def check_the_newest_snapshot_is_kept(snapshots: SnapshotStorage, reopen: OpenSnapshots) -> None:
     snapshots.build(log_id(1, 10), stored(1, 1, 1), [b"old"])
     newest = snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
     assert snapshots.newest() == newest
-    snapshots.close()
-    snapshots = open_snapshots()
+    snapshots = reopen()
     assert snapshots.newest() == newest
     assert list(snapshots.open(newest)) == [b"new"]
-    snapshots.close()
 
 
 @on_new_store
@@ -191,19 +190,17 @@ def check_a_received_snapshot_counts_when_it_is_adopted(snapshots: SnapshotStora
     assert snapshots.newest() == mine
 
 
-def check_what_was_received_but_not_adopted_is_forgotten(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@with_reopen
+def check_what_was_received_but_not_adopted_is_forgotten(snapshots: SnapshotStorage, reopen: OpenSnapshots) -> None:
     meta = SnapshotMeta(log_id(1, 10), stored(1, 1, 1), "T1-N1.10-ffffffff", 3000)
     assert snapshots.receive(meta, 0, b"x" * 1000, done=False) == (1000, False)
-    snapshots.close()
-    snapshots = open_snapshots()
+    snapshots = reopen()
     assert snapshots.newest() is None
     assert snapshots.receive(meta, 1000, b"x" * 1000, done=False) == (0, False)
-    snapshots.close()
 
 
-def check_a_build_that_fails_leaves_the_newest_one(open_snapshots: OpenSnapshots) -> None:
-    snapshots = open_snapshots()
+@with_reopen
+def check_a_build_that_fails_leaves_the_newest_one(snapshots: SnapshotStorage, reopen: OpenSnapshots) -> None:
     kept = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     assert refuses(lambda: snapshots.build(log_id(1, 20), stored(1, 1, 1), breaking(_CHUNKS)), Broken), (
         "the failure of the chunks was swallowed"
@@ -211,10 +208,8 @@ def check_a_build_that_fails_leaves_the_newest_one(open_snapshots: OpenSnapshots
     assert snapshots.newest() == kept
     assert list(snapshots.open(kept)) == _CHUNKS
     newest = snapshots.build(log_id(1, 21), stored(1, 1, 1), [b"next"])
-    snapshots.close()
-    snapshots = open_snapshots()
+    snapshots = reopen()
     assert snapshots.newest() == newest
-    snapshots.close()
 
 
 @on_new_store
