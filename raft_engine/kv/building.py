@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -30,7 +31,7 @@ from raft_engine.kv.tables import (
     write_remembered,
 )
 from raft_engine.kv.views import Item, Remembered
-from raft_engine.storage.files import FILE_MODE, Files
+from raft_engine.storage.files import FILE_MODE, Files, open_file
 from raft_engine.types.log_id import LogId
 
 _ROWS_PER_INSERT: Final = 200
@@ -45,10 +46,9 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
         StorageFailed: The disk failed.
         OSError: A system call failed.
     """
-    descriptor = files.open(path, create=True)
     try:
-        builder, synced = Builder(path), 0
-        try:
+        with open_file(files, path, create=True) as descriptor, closing(Builder(path)) as builder:
+            synced = 0
             for block in paced(decode_blocks(chunks, last_log_id)):
                 if isinstance(block, KeyBlock):
                     builder.add_items(block.rows)
@@ -58,13 +58,9 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
                     files.write_behind(descriptor)
                     synced = builder.data_bytes
             builder.finish(last_log_id)
-        finally:
-            builder.close()
-        files.fsync(descriptor)
+            files.fsync(descriptor)
     except ERRORS as error:
         raise_translated(error, "restoring the state machine", path)
-    finally:
-        files.close(descriptor)
 
 
 class Builder:

@@ -61,6 +61,7 @@ from typing import Final, NoReturn
 import apsw
 import apsw.sqlite_extra
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.extension import load_extension
 from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, storage_failed
@@ -145,7 +146,7 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
     connection = apsw.Connection(
         uri, apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI, vfs or base_vfs(), _STATEMENTS_CACHED
     )
-    try:
+    with on_error(connection.close):
         # A checkpoint gives each page a valid checksum, even an altered page. So only `Database`
         # runs checkpoints, after it has verified the write-ahead log.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -155,9 +156,6 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         connection.pragma("cache_size", -cache_kib)
         connection.pragma("temp_store", "MEMORY")  # the journal of a large statement would go to /var/tmp
         load_extension(connection)
-    except BaseException:
-        connection.close()
-        raise
     return connection
 
 

@@ -23,6 +23,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, Stopped, StorageError
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block
@@ -497,12 +498,9 @@ class Pinned:
         """The number of keys that `blocks` has yielded."""
         with SPARES.lent(), _translating("opening a view of the state machine", path):
             self.connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB, "" if verify else UNVERIFIED_VFS)
-            try:
+            with on_error(self.connection.close):
                 self.connection.execute("BEGIN")
                 self.meta = read_meta(self.connection, path, verify=verify)
-            except BaseException:
-                self.connection.close()
-                raise
 
     @property
     def last_applied(self) -> LogId:

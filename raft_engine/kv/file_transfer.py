@@ -30,6 +30,7 @@ from typing import Final
 
 import apsw
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import DEMAND, paced
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
@@ -97,16 +98,13 @@ class HeldDatabase:
         self._copying: threading.Thread | None = None
 
     def size(self) -> int:
-        try:
+        with on_error(self.close):
             pinned = self.view.pinned
             if self.is_in_file.result():
                 self._size = self.database.file_size()
             else:
                 with self.view.damage.recording():
                     self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
-        except BaseException:
-            self.close()
-            raise
         return self._size
 
     @property

@@ -27,6 +27,7 @@ from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, KEYS_TAG, LENGTH, Row, framed
 from raft_engine.kv.views import Item, Remembered, View
+from raft_engine.storage.decoding import decoding
 from raft_engine.types.log_id import LogId
 from raft_engine.types.unreadable import UNREADABLE
 
@@ -94,10 +95,8 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
             raise Damaged("its header is incomplete", path=where)
         begun += chunk
     end = LENGTH.size + LENGTH.unpack_from(begun)[0]
-    try:
+    with decoding("it", path=where):
         head = _decode_head(bytes(begun[LENGTH.size : end]), where)
-    except UNREADABLE as error:
-        raise Damaged(f"it cannot be read: {error}", path=where) from error
     yield framed(msgspec.structs.replace(head, last_log_id=last_log_id)) + begun[end:]
     yield from following
 
@@ -145,10 +144,8 @@ def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBl
         Damaged: The stream is incomplete, or belongs to another log id.
     """
     where = f"snapshot of the key-value store up to {last_log_id}"
-    try:
+    with decoding("it", path=where):
         yield from _checked_blocks(_blocks(chunks), last_log_id, where)
-    except UNREADABLE as error:
-        raise Damaged(f"it cannot be read: {error}", path=where) from error
 
 
 def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> Iterator[KeyBlock | RememberedBlock]:

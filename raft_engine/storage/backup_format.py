@@ -25,11 +25,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.snapshot_format import read_embedded
 from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
-from raft_engine.types.unreadable import UNREADABLE
 
 BACKUP_VERSION: Final = 2
 """The version of a backup that lacks damaged keys. No other backup has this version. An earlier
@@ -304,10 +304,8 @@ class BackupReader:
         encoded = _exactly(read, length)
         if zlib.crc32(encoded, zlib.crc32(fixed[:-4])) != crc:
             raise Damaged("checksum of the backup's description does not match", path=path, offset=0)
-        try:
+        with decoding("the backup's description", path=path, offset=_HEADER.size):
             return _description_decoder.decode(encoded), fixed + encoded
-        except UNREADABLE as error:
-            raise Damaged(f"the backup's description cannot be read: {error}", path=path, offset=_HEADER.size) from error
 
     def _read_snapshot(self, offset: int, count: int) -> bytes:
         """Continue reading, or return the last piece again with more bytes after it."""

@@ -320,6 +320,11 @@ def open_file(files: Files, path: Path, **options: bool) -> Iterator[int]:
         files.close(descriptor)
 
 
+def unlink_if_present(files: Files, path: Path) -> None:
+    if files.exists(path):
+        files.unlink(path)
+
+
 def make_directory(directory: Path, files: Files) -> None:
     """Create a directory unless it exists, and make its name durable."""
     if not files.exists(directory):

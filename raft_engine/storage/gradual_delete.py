@@ -11,6 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import paced
 from raft_engine.storage.files import Files
 
@@ -24,11 +25,8 @@ def unname(files: Files, path: Path) -> int:
         OSError: A system call failed.
     """
     descriptor = files.open(path)
-    try:
+    with on_error(files.close, descriptor):
         files.unlink(path)
-    except BaseException:
-        files.close(descriptor)
-        raise
     return descriptor
 
 

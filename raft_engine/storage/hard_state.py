@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict
 
-from raft_engine.errors import Damaged
+from raft_engine.common.cleanup import on_error
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
 from raft_engine.storage.two_slots import TwoSlots, newest_slot, read_slots
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex
-from raft_engine.types.unreadable import UNREADABLE
 
 FILE_NAME: Final = "hard_state"
 REASON_CHARACTERS_MAX: Final = 500
@@ -73,11 +73,8 @@ class HardStateFile:
         """
         self._path = directory / FILE_NAME
         self._slots = TwoSlots(files, self._path, HARD_STATE_MAGIC, _encoder.encode(HardState()), NEW_INCARNATION_HINT)
-        try:
+        with on_error(self._slots.close):
             self.value, self.generations, self.owner = _decode(self._slots.value, self._path)
-        except Damaged:
-            self._slots.close()
-            raise
 
     @property
     def is_dirty(self) -> bool:
@@ -153,12 +150,8 @@ def _read(path: Path, files: Files) -> tuple[bytes, bool]:
 
 
 def _decode(value: bytes, path: Path) -> tuple[HardState, Generations, str]:
-    try:
+    with decoding("the hard state (term and vote)", path=str(path), hint=NEW_INCARNATION_HINT):
         return _decoder.decode(value), _generations_decoder.decode(value), _owner_decoder.decode(value).owner
-    except UNREADABLE as error:
-        raise Damaged(
-            f"the hard state (term and vote) cannot be read: {error}", path=str(path), hint=NEW_INCARNATION_HINT
-        ) from error
 
 
 def _bounded(hard_state: HardState) -> HardState:

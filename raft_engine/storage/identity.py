@@ -19,6 +19,7 @@ import msgspec
 
 from raft_engine.errors import Damaged, DirectoryLocked, StorageFailed, WrongDirectory
 from raft_engine.storage import checksummed_json
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
@@ -27,7 +28,6 @@ from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, Incarnation, NodeId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership
 from raft_engine.types.replaced import KnownBoot, Replaced
-from raft_engine.types.unreadable import UNREADABLE
 
 FILE_NAME: Final = "identity.json"
 LOCK_NAME: Final = "lock"
@@ -126,10 +126,8 @@ def decode_identity(data: bytes, path: str) -> Identity:
         Damaged: The stored data is corrupt.
         NewerFormat: A later version wrote the data.
     """
-    try:
+    with decoding("the identity file", path=path, hint=NEW_INCARNATION_HINT):
         identity = checksummed_json.decode(data, "identity", Identity, newest=FORMAT, path=path)
-    except UNREADABLE as error:
-        raise Damaged(f"the identity file cannot be read: {error}", path=path, hint=NEW_INCARNATION_HINT) from error
     if identity is None:
         raise Damaged(
             "checksum of the identity file does not match: the file was altered", path=path, hint=NEW_INCARNATION_HINT

@@ -24,6 +24,7 @@ from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 import msgspec
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
@@ -204,29 +205,20 @@ class SnapshotFiles:
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
         path = self.directory / f"{meta.snapshot_id}.tmp"
         descriptor = self._files.open(path, create=True)
-        try:
+        with on_error(self._files.close, descriptor):
             self._files.unlink(path)
             meta = msgspec.structs.replace(
                 meta, size_bytes=self._write_all(descriptor, encode_snapshot(meta, chunks), is_optional=True)
             )
-        except BaseException:
-            self._files.close(descriptor)
-            raise
         return meta, HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _save(self, meta: SnapshotMeta, pieces: Iterable[bytes]) -> SnapshotMeta:
         path = self.directory / _BUILDING_NAME
         with self._building:
-            descriptor = self._files.open(path, create=True)
-            try:
+            with open_file(self._files, path, create=True) as descriptor, on_error(self._discard, path):
                 self._files.cut(descriptor, 0)
                 size = self._write_all(descriptor, pieces)
                 self._files.fsync(descriptor)
-            except BaseException:
-                self._discard(path)
-                raise
-            finally:
-                self._files.close(descriptor)
             if not meta.is_point:
                 meta = msgspec.structs.replace(meta, size_bytes=size)
             self._publish(path, meta)

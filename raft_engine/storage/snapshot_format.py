@@ -21,10 +21,10 @@ import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.crc import continued_crc
+from raft_engine.storage.decoding import decoding
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
-from raft_engine.types.unreadable import UNREADABLE
 
 VERSION: Final = 2
 _FULL_VERSION: Final = 1
@@ -228,10 +228,8 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
     encoded_meta = read_at(_HEADER.size, meta_bytes)
     if zlib.crc32(encoded_meta, zlib.crc32(fixed[:-4])) != crc:
         raise Damaged("checksum of the snapshot's header does not match", path=path, offset=0)
-    try:
+    with decoding("the snapshot's metadata", path=path, offset=_HEADER.size):
         meta = _meta_decoder.decode(encoded_meta)
-    except UNREADABLE as error:
-        raise Damaged(f"the snapshot's metadata cannot be read: {error}", path=path, offset=_HEADER.size) from error
     if meta.is_point != (version == VERSION):
         raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
     return meta if meta.is_point else msgspec.structs.replace(meta, size_bytes=size), fixed + encoded_meta

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.files import Files
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
@@ -100,14 +101,11 @@ class TwoSlots:
         if not files.exists(path):
             files.replace(path, encode_slot(magic, Slot(1, initial)) * 2)
         self._descriptor = files.open(path)
-        try:
+        with on_error(files.close, self._descriptor):
             slots = read_slots(files, self._descriptor, magic, str(path))
             self._newest = newest_slot(slots, str(path), hint)
             self._durable_slot = slots.index(self._newest)
             self._make_durable(is_copied=slots[0] == slots[1])
-        except BaseException:
-            files.close(self._descriptor)
-            raise
         self.is_dirty = False
 
     @property

@@ -708,8 +708,8 @@ STORAGE = (
         "snapshot_shown_before_it_is_durable",
         "seeds 20",
         "storage.snapshot_files",
-        "                self._files.fsync(descriptor)\n            except BaseException:",
-        "                pass\n            except BaseException:",
+        "                self._files.fsync(descriptor)\n            if not meta.is_point:",
+        "                pass\n            if not meta.is_point:",
         "the log is purged up to a snapshot that the power cut takes away",
     ),
     bug(

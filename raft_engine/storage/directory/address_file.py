@@ -14,11 +14,10 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.errors import Damaged
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.unreadable import UNREADABLE
 
 NAME: Final = "addresses.json"
 
@@ -33,11 +32,9 @@ def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
     path = directory / NAME
     with disk_errors("reading the addresses of moved members", path):
         data = files.read_whole(path) if files.exists(path) else b"{}"
-    try:
+    hint = "remove the file, and set the addresses again: raft-engine set-address"
+    with decoding("the addresses of moved members", path=str(path), hint=hint):
         return msgspec.json.decode(data, type=dict[NodeId, NodeAddress])
-    except UNREADABLE as error:
-        hint = "remove the file, and set the addresses again: raft-engine set-address"
-        raise Damaged(f"the addresses of moved members cannot be read: {error}", path=str(path), hint=hint) from error
 
 
 def write_moved(directory: Path, moved: Mapping[NodeId, NodeAddress], files: Files) -> None:

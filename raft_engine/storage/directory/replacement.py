@@ -18,10 +18,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged, StorageError, WouldLose
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.wipe_plans import PARTS as RETIRED_PARTS
 from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, is_name, new_name
-from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories
+from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories, unlink_if_present
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity
@@ -32,7 +33,6 @@ from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import Incarnation, LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.unreadable import UNREADABLE
 
 INCOMING_NAME: Final = "incoming"
 REPLACEMENT_NAME: Final = "replacement.json"
@@ -156,8 +156,7 @@ def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
 def remove_tree(path: Path, files: Files) -> None:
     """Remove a directory and its content, if it exists."""
     if not files.is_directory(path):
-        if files.exists(path):
-            files.unlink(path)
+        unlink_if_present(files, path)
         return
     for name in files.names(path):
         remove_tree(path / name, files)
@@ -176,8 +175,7 @@ def _finish(path: Path, plan: _Plan, files: Files) -> None:
         if files.exists(comes / part):
             files.rename(comes / part, path / part)
     sync_directories(files, comes, path)
-    if files.exists(comes / REPLACED_NAME):
-        files.unlink(comes / REPLACED_NAME)
+    unlink_if_present(files, comes / REPLACED_NAME)
     if files.exists(comes) and not files.names(comes):
         files.rmdir(comes)
     files.fsync_dir(path)
@@ -204,10 +202,8 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
     Raises:
         Damaged: The plan is invalid, or names a file that no replacement moves.
     """
-    try:
+    with decoding("the plan", path=path):
         plan = msgspec.json.decode(data, type=_Plan)
-    except UNREADABLE as error:
-        raise Damaged(f"the plan cannot be read: {error}", path=path) from error
     names = [plan.comes, *([plan.goes] if plan.goes else [])]
     if not all(map(is_name, names)) or not set(plan.parts) <= set(PARTS) or set(names) & set(PARTS):
         raise Damaged(f"the replacement plan names an unexpected file: {[*names, *plan.parts]}", path=path)
@@ -257,10 +253,8 @@ def last_replaced(path: Path, present: Identity | None, files: Files) -> str:
 
 def _read_replaced(directory: Path, files: Files) -> Replaced:
     file = directory / REPLACED_NAME
-    try:
+    with decoding("the record of its replacement", path=str(file)):
         return msgspec.json.decode(files.read_whole(file), type=Replaced)
-    except UNREADABLE as error:
-        raise Damaged(f"the record of its replacement cannot be read: {error}", path=str(file)) from error
 
 
 def _written_since(path: Path, begins: LogId, files: Files) -> str:

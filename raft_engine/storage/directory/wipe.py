@@ -33,7 +33,7 @@ from raft_engine.storage.directory.wipe_plans import (
     new_name,
     notes_in,
 )
-from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories
+from raft_engine.storage.files import Files, disk_errors, make_directory, sync_directories, unlink_if_present
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
@@ -269,8 +269,7 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     write_generation(path, plan.generation, files)
     _save(path, plan.recovery, Generations(plan.generation, plan.retired_before), files)
     for name in (NOTE_NAME, WIPE_NAME):
-        if files.exists(retired / name):
-            files.unlink(retired / name)
+        unlink_if_present(files, retired / name)
     if files.exists(retired) and not files.names(retired):
         files.rmdir(retired)
     files.fsync_dir(path)

@@ -33,13 +33,13 @@ from typing import Final, TypeVar
 import msgspec
 
 from raft_engine.errors import Damaged, StorageError
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import NOTE_NAME
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY
 from raft_engine.types.hard_state import Recovery
-from raft_engine.types.unreadable import UNREADABLE
 
 PARTS: Final = (LOG_DIRECTORY, SNAPSHOT_DIRECTORY, "sm")
 """The parts retired by a wipe, which other nodes can supply again."""
@@ -142,10 +142,8 @@ def decode_plan(data: bytes, kind: type[Plan], path: str) -> Plan:
     Raises:
         Damaged: The plan is invalid, or names a file that a wipe does not move.
     """
-    try:
+    with decoding("the plan", path=path):
         plan = msgspec.json.decode(data, type=kind)
-    except UNREADABLE as error:
-        raise Damaged(f"the plan cannot be read: {error}", path=path) from error
     _check_moves(plan, path)
     return plan
 

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged
+from raft_engine.storage.decoding import decoding
 from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.interface import LogRun
 from raft_engine.storage.log.format import (
@@ -29,7 +30,6 @@ from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.types.hints import Hint
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.unreadable import UNREADABLE
 
 MARKS_NAME: Final = "marks"
 MARKS_MAGIC: Final = b"RAFTMARK"
@@ -65,10 +65,8 @@ def segment_paths(directory: Path, files: Files) -> dict[LogIndex, Path]:
 
 
 def decode_marks(value: bytes, path: Path) -> Marks:
-    try:
+    with decoding("the log's marks file", path=str(path), hint=REBUILD_NODE_HINT):
         return msgspec.msgpack.decode(value, type=Marks)
-    except UNREADABLE as error:
-        raise Damaged(f"the log's marks file cannot be read: {error}", path=str(path), hint=REBUILD_NODE_HINT) from error
 
 
 def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> None:

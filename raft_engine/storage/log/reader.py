@@ -204,11 +204,8 @@ class SegmentReader:
         if found is None:
             return []
         segment, offsets, stop = found
-        descriptor = self._files.open(segment.path, write=False)
-        try:
+        with open_file(self._files, segment.path, write=False) as descriptor:
             data = self._files.pread(descriptor, stop - offsets[0], offsets[0])
-        finally:
-            self._files.close(descriptor)
         try:
             return _decode(data, offsets, first, segment.path)
         except Damaged:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from raft_engine.common.pacer import Pacer
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, unlink_if_present
 from raft_engine.storage.log.index import index_path
 
 _logger = logging.getLogger("raft_engine.storage")
@@ -28,8 +28,7 @@ def remove_segment(files: Files, path: Path) -> None:
         OSError: A system call failed.
     """
     files.unlink(path)
-    if files.exists(index_path(path)):
-        files.unlink(index_path(path))
+    unlink_if_present(files, index_path(path))
 
 
 class SegmentRemoval:

@@ -33,7 +33,7 @@ import msgspec
 
 from raft_engine.errors import Damaged, RaftError, StorageFailed
 from raft_engine.storage.disk_calls import DiskCall
-from raft_engine.storage.files import Files, SyncError, disk_errors, storage_failed
+from raft_engine.storage.files import Files, SyncError, disk_errors, storage_failed, unlink_if_present
 from raft_engine.storage.hard_state import HardStateFile
 from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
@@ -171,10 +171,8 @@ class SegmentLog:
         self._last = BEFORE_LOG
         self._lent: Tail | None = None
         self._outline = Outline(LogIndex(0))
-        try:
+        with disk_errors("opening the log", self.directory):
             self._open(directory)
-        except OSError as error:
-            raise storage_failed(error, "opening the log", self.directory) from error
         if self._prepare_ahead and not self._segments:
             # After a wipe, prepare the first segment before entries arrive. The work is gradual, so
             # that the syncs of other nodes are not delayed.
@@ -460,7 +458,7 @@ class SegmentLog:
         index = self._reader.reactivate(segment)
         segment.outline.add_scanned(index.runs, index.memberships, index.last.index)
         segment.descriptor = self._files.open(segment.path)
-        self._unlink_index(segment)
+        unlink_if_present(self._files, index_path(segment.path))
 
     def _reset(self, upto: LogId) -> None:
         self._hard_state.forbid_restore(upto.index)
@@ -515,7 +513,7 @@ class SegmentLog:
             with self._spare.lock:
                 is_kept = segment.last_index > self._unwanted_upto and self._spare.keep(segment.path, size)
             if is_kept:
-                self._unlink_index(segment)
+                unlink_if_present(self._files, index_path(segment.path))
             else:
                 unwanted.append(segment.path)
                 self.removed_bytes += size
@@ -523,10 +521,6 @@ class SegmentLog:
         if segments:
             self._files.fsync_dir(self.directory)
         self._removal.begin(unwanted)
-
-    def _unlink_index(self, segment: Segment) -> None:
-        if self._files.exists(index_path(segment.path)):
-            self._files.unlink(index_path(segment.path))
 
     def _close(self, segment: Segment) -> None:
         self._reader.forget(segment)

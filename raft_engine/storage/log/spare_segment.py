@@ -21,8 +21,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import Pacer
-from raft_engine.storage.files import Files, open_file
+from raft_engine.storage.files import Files, open_file, unlink_if_present
 from raft_engine.storage.gradual_delete import unname
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
 
@@ -56,8 +57,7 @@ class SpareSegment:
         self._hurry = threading.Event()
         """Set while the writer waits for the file. The thread then works without pauses."""
         self._old = [directory / name for name in files.names(directory) if name.endswith(OLD_SUFFIX)]
-        if files.exists(self._building):
-            files.unlink(self._building)
+        unlink_if_present(files, self._building)
 
     @property
     def is_reused(self) -> bool:
@@ -93,14 +93,11 @@ class SpareSegment:
         self.is_dropped = False
         source = self._old.pop(0) if self._old else self._zeros()
         descriptor = self._files.open(source)
-        try:
+        with on_error(self._files.close, descriptor):
             self._files.pwrite(descriptor, header, 0)
             self._files.fdatasync(descriptor)
             self._files.rename(source, target)
             self._files.fsync_dir(target.parent)
-        except BaseException:
-            self._files.close(descriptor)
-            raise
         return descriptor
 
     def drop(self) -> int:

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError
-from raft_engine.storage.files import Files, open_file
+from raft_engine.storage.files import Files, open_file, unlink_if_present
 from raft_engine.storage.log.checks import Marks, load_segment
 from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
 
@@ -104,8 +104,7 @@ def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
     header, scan = load_segment(data, segment, index.header.previous, Marks(), is_newest=False)
     crc = UNKNOWN_CRC if index.content_crc == UNKNOWN_CRC else crc32(memoryview(data)[: scan.end])
     if make_index(header, scan, index.next_salt, crc) != index:
-        if files.exists(index_path(segment)):
-            files.unlink(index_path(segment))
+        unlink_if_present(files, index_path(segment))
         raise Damaged(
             "the records are undamaged, but their index does not match them",
             path=str(index_path(segment)),
