@@ -181,9 +181,12 @@ def require_checksums(connection: apsw.Connection, path: Path) -> None:
         message = f"the database has page checksums, which this installation of APSW cannot verify ({path})"
         raise StorageFailed(message, hint=WHEEL_HINT)
     if connection.open_vfs == _CHECKSUM_VFS and str(connection.pragma("checksum_verification")) != "1":
-        raise Damaged(
-            "the database's header is altered: the flag for page checksums is missing", path=str(path), hint=REBUILD_HINT
-        )
+        raise damaged_database("the database's header is altered: the flag for page checksums is missing", path)
+
+
+def damaged_database(message: str, path: Path | str, *, offset: int | None = None) -> Damaged:
+    """Return the error for damage of the database, with the advice to rebuild the node."""
+    return Damaged(message, path=str(path), offset=offset, hint=REBUILD_HINT)
 
 
 def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
@@ -198,11 +201,9 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     if isinstance(error, OSError):
         raise storage_failed(error, doing, path) from error
     if code == apsw.SQLITE_IOERR_DATA:
-        raise Damaged(
-            f"{doing}: a page is altered: its checksum does not match", path=str(path), hint=REBUILD_HINT
-        ) from error
+        raise damaged_database(f"{doing}: a page is altered: its checksum does not match", path) from error
     if name.startswith(_OF_DAMAGE) or isinstance(error, UnicodeDecodeError):
-        raise Damaged(f"{doing}: SQLite reports: {error}", path=str(path), hint=REBUILD_HINT) from error
+        raise damaged_database(f"{doing}: SQLite reports: {error}", path) from error
     advice = next(
         (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
     )

@@ -28,7 +28,7 @@ from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH
 from raft_engine.kv.building import Builder
-from raft_engine.kv.connections import ERRORS, REBUILD_HINT, raise_translated
+from raft_engine.kv.connections import ERRORS, damaged_database, raise_translated
 from raft_engine.kv.database import Database, Reader
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.stream import KeyBlock
@@ -155,7 +155,7 @@ class _Attempt:
             self._catch_up()
             if (builder.key_count, builder.data_bytes) != (meta.key_count, meta.data_bytes):
                 found = f"{builder.key_count} of {meta.key_count} keys, with {builder.data_bytes} of {meta.data_bytes} bytes"
-                raise Damaged(f"the database has {found}", path=str(self.source.path), hint=REBUILD_HINT)
+                raise damaged_database(f"the database has {found}", self.source.path)
             builder.window_from = meta.window_from
             with closing(self.source.pinned()) as pinned:
                 remembered = pinned.remembered()

@@ -25,15 +25,15 @@ import apsw
 
 from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import Pacer
-from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, Stopped, StorageError
+from raft_engine.errors import RaftError, SnapshotDeferred, Stopped, StorageError
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block
 from raft_engine.kv.connections import (
     BUSY_MS,
     ERRORS,
-    REBUILD_HINT,
     UNVERIFIED_VFS,
     add_checksums,
     connect,
+    damaged_database,
     is_failed_read,
     raise_translated,
     require_checksums,
@@ -179,10 +179,8 @@ class Database:
             pinned.check_structure()
             deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
-            raise Damaged(
-                "the write-ahead log has lost commits that were only partly copied to the database file",
-                path=str(self.path),
-                hint=REBUILD_HINT,
+            raise damaged_database(
+                "the write-ahead log has lost commits that were only partly copied to the database file", self.path
             )
 
     def close(self) -> None:
@@ -303,9 +301,7 @@ class Database:
         with _translating("looking for the state machine", self.path):
             for descriptor, path in ((self._descriptor, self.path), (self.wal.descriptor, self.wal.path)):
                 if not self._files.is_still_at(descriptor, path):
-                    raise Damaged(
-                        f"{path.name} was deleted or replaced while the node ran", path=str(path), hint=REBUILD_HINT
-                    )
+                    raise damaged_database(f"{path.name} was deleted or replaced while the node ran", path)
 
     def check_last_page(self) -> None:
         """Check that the file was not cut within a page. Call this after a read whose result has no CRC.
@@ -319,7 +315,7 @@ class Database:
         """
         size = self._files.size(self._descriptor)  # `file_size` would wait until a snapshot transfer has finished its read
         if size % self._page_bytes and size < self._checkpointed_bytes:
-            raise Damaged("the database file is cut short", path=str(self.path), offset=size, hint=REBUILD_HINT)
+            raise damaged_database("the database file is cut short", self.path, offset=size)
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -557,7 +553,7 @@ class Pinned:
                     error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
                     raise_translated(error, "checking the state machine", self._path)
                 message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
-                raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
+                raise damaged_database(message, self._path)
 
     def blocks(self) -> Iterator[Block]:
         """Yield the keys in order."""
@@ -568,7 +564,7 @@ class Pinned:
         with self._reading("reading the state machine"):
             self._verify_frames()
         if count != self.meta.key_count:
-            raise Damaged(f"the database has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
+            raise damaged_database(f"the database has {count} of {self.meta.key_count} keys", self._path)
 
     def remembered(self) -> Iterator[Remembered]:
         """Yield the stored results in order."""
@@ -582,7 +578,7 @@ class Pinned:
             expected += 1
             yield numbered.known
         if expected != self.meta.window_to:
-            raise Damaged(f"idempotency key {expected} is missing", path=str(self._path), hint=REBUILD_HINT)
+            raise damaged_database(f"idempotency key {expected} is missing", self._path)
 
     def close(self, why: str = "it is closed") -> None:
         """End the transaction when the reader has finished its current step. The reader's next step

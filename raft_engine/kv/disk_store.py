@@ -56,7 +56,7 @@ from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Command, Result, WireOperation
-from raft_engine.kv.connections import REBUILD_HINT, WHEEL_HINT
+from raft_engine.kv.connections import WHEEL_HINT, damaged_database
 from raft_engine.kv.conversion import CONVERTING_NAME, Converter
 from raft_engine.kv.database import VACUUM_PAGES, Closed, Database, Pinned
 from raft_engine.kv.digests import Digest
@@ -445,7 +445,7 @@ class DiskStore(KeyValueStore, SendsFile):
             Damaged: The store is known to be damaged.
         """
         if self.damage:
-            raise Damaged(self.damage, path=str(self._directory), hint=REBUILD_HINT)
+            raise damaged_database(self.damage, self._directory)
         with self._gate:
             is_in_file = self._after_commit(Database.complete_file)
             for_digest = self._add_view(self.last_applied, checks_structure=True)

@@ -18,14 +18,14 @@ from zlib import crc32
 import apsw
 import msgspec
 
-from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.errors import NewerFormat
 from raft_engine.kv import connections
 from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.kv.connections import (
     ERRORS,
-    REBUILD_HINT,
     add_checksums,
+    damaged_database,
     raise_translated,
     require_checksums,
 )
@@ -124,7 +124,7 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
             if not is_intact:
                 checked_item(key, value, revision, crc, path)
             if key < start or key == previous:
-                raise Damaged("the keys of the database are not in order", path=str(path), hint=REBUILD_HINT)
+                raise damaged_database("the keys of the database are not in order", path)
             start = previous = key
             yield key, value, revision
     finally:
@@ -225,10 +225,10 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
     """
     row = connection.execute("SELECT * FROM meta WHERE only = 1").get
     if row is None:
-        raise Damaged("the applied log id is missing", path=str(path), hint=REBUILD_HINT)
+        raise damaged_database("the applied log id is missing", path)
     fields, rest = row[1:9], row[9:]
     if not all(isinstance(field, int) for field in fields) or rest[:1] != (_fields_crc(fields),):
-        raise Damaged("the row with the applied log id is altered", path=str(path), hint=REBUILD_HINT)
+        raise damaged_database("the row with the applied log id is altered", path)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
     if version > FORMAT:
         raise NewerFormat(f"the database has format {version}; this program reads up to {FORMAT}", path=str(path))
@@ -262,7 +262,7 @@ def require_cluster(meta: Meta, cluster_id: str, path: Path) -> None:
     """
     if cluster_id and meta.cluster_id not in {"", cluster_id}:
         message = f"the database holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
-        raise Damaged(message, path=str(path), hint=REBUILD_HINT)
+        raise damaged_database(message, path)
 
 
 # --- checksums ------------------------------------------------------------------------------------
@@ -287,7 +287,7 @@ def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) 
             return value, revision
     except TypeError:
         pass  # a field has another type than was written
-    raise Damaged(f"the item under key {quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
+    raise damaged_database(f"the item under key {quoted(key)} is altered", path)
 
 
 def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
@@ -314,7 +314,7 @@ def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) ->
             return Numbered(number, Remembered(key, fingerprint, _decode_result(result)))
     except (TypeError, msgspec.MsgspecError):
         pass
-    raise Damaged(f"idempotency key {quoted(key)} is altered", path=str(path), hint=REBUILD_HINT)
+    raise damaged_database(f"idempotency key {quoted(key)} is altered", path)
 
 
 def quoted(key: object) -> str:

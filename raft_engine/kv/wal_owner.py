@@ -17,8 +17,7 @@ from typing import Final
 
 import apsw
 
-from raft_engine.errors import Damaged
-from raft_engine.kv.connections import REBUILD_HINT
+from raft_engine.kv.connections import damaged_database
 from raft_engine.storage.files import Files
 
 _TAG_OFFSET: Final = 60
@@ -42,7 +41,7 @@ def require_own_log(connection: apsw.Connection, files: Files, descriptor: int, 
         Damaged: The commits were made on another file.
     """
     if _tag_of_file(files, descriptor) not in {connection.pragma("user_version"), connection.pragma("application_id")}:
-        raise Damaged("the write-ahead log belongs to another database file", path=f"{path}-wal", hint=REBUILD_HINT)
+        raise damaged_database("the write-ahead log belongs to another database file", f"{path}-wal")
 
 
 def _tag_of_file(files: Files, descriptor: int) -> int:

@@ -21,8 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from raft_engine.errors import Damaged
-from raft_engine.kv.connections import REBUILD_HINT
+from raft_engine.kv.connections import damaged_database
 from raft_engine.storage.files import Files
 
 HEADER_BYTES: Final = 32
@@ -86,7 +85,7 @@ class WriteAheadLog:
         for offset in range(0, held.size, step):
             crc = crc32(self._read(min(step, held.size - offset), offset), crc)
         if crc != held.crc and self.descriptor >= 0:
-            raise Damaged("a frame of the write-ahead log is altered", path=str(self.path), hint=REBUILD_HINT)
+            raise damaged_database("a frame of the write-ahead log is altered", self.path)
 
     def is_intact(self, page: bytes, offset: int) -> bool:
         """Return whether bytes that SQLite has read are unaltered. Only the bytes of a held page

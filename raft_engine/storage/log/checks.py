@@ -58,6 +58,11 @@ class Marks(msgspec.Struct, frozen=True):
     owner: int = 0
 
 
+def damaged_log(message: str, path: Path | str, *, offset: int | None = None, record: int | None = None) -> Damaged:
+    """Return the error for damage by which acknowledged entries are lost."""
+    return Damaged(message, path=str(path), offset=offset, hint=LOST_HINT, record=record)
+
+
 def segment_paths(directory: Path, files: Files) -> dict[LogIndex, Path]:
     """Return the segments in a log directory by their first index."""
     paths = (directory / name for name in files.names(directory) if name.endswith(SEGMENT_SUFFIX))
@@ -78,15 +83,12 @@ def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> Non
     newest = int(paths[-1].stem) if paths else 0
     if newest != marks.newest:
         found = f"the newest segment found begins with entry {newest}" if paths else "there is none"
-        raise Damaged(
-            f"the log segment that begins with entry {marks.newest} is missing: {found}", path=str(directory), hint=LOST_HINT
-        )
+        raise damaged_log(f"the log segment that begins with entry {marks.newest} is missing: {found}", directory)
     if paths and int(paths[0].stem) > marks.purged.index + 1:
-        raise Damaged(
+        raise damaged_log(
             f"log segments are missing: the log must continue after entry {marks.purged.index}, "
             f"but the first segment found begins with entry {int(paths[0].stem)}",
-            path=str(directory),
-            hint=LOST_HINT,
+            directory,
         )
 
 
@@ -110,7 +112,7 @@ def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
     """
     if header.owner and marks.owner not in {0, header.owner}:
         message = f"this log segment or {MARKS_NAME} comes from another data directory"
-        raise Damaged(message, path=str(path), offset=0, hint=LOST_HINT)
+        raise damaged_log(message, path, offset=0)
 
 
 def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) -> None:
@@ -120,11 +122,10 @@ def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) 
         Damaged: The stored data is corrupt.
     """
     if header.first_index != int(path.stem) or (last is not None and header.previous != last):
-        raise Damaged(
+        raise damaged_log(
             f"a log segment is missing or misplaced: this segment follows {header.previous}, but the previous one ends with {last}",
-            path=str(path),
+            path,
             offset=0,
-            hint=LOST_HINT,
         )
 
 
@@ -152,13 +153,7 @@ def load_segment(
             "it is missing, although it was synced to disk", scan.end, LogIndex(scan.last.index + 1), is_rot=True
         )
     if problem is not None and (problem.is_rot or is_short or not is_newest):
-        raise Damaged(
-            f"entry {problem.index}: {problem.reason}",
-            path=str(path),
-            offset=problem.offset,
-            hint=LOST_HINT,
-            record=problem.index,
-        )
+        raise damaged_log(f"entry {problem.index}: {problem.reason}", path, offset=problem.offset, record=problem.index)
     return header, scan
 
 
@@ -170,15 +165,9 @@ def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: P
     """
     purged = marks.purged
     if last.index < purged.index:
-        raise Damaged(f"the log ends with {last}, before the purged entry {purged}", path=str(directory), hint=LOST_HINT)
+        raise damaged_log(f"the log ends with {last}, before the purged entry {purged}", directory)
     if last.index == purged.index and last != purged:
-        raise Damaged(
-            f"the log ends with {last}, but the last purged entry was {purged}", path=str(directory), hint=LOST_HINT
-        )
+        raise damaged_log(f"the log ends with {last}, but the last purged entry was {purged}", directory)
     number = bisect_right(runs, purged.index, key=lambda run: run.first_index) - 1
     if number >= 0 and (runs[number].term, runs[number].node_id) != (purged.term, purged.node_id):
-        raise Damaged(
-            f"entry {purged.index} is of term {runs[number].term}, but it was purged as {purged}",
-            path=str(directory),
-            hint=LOST_HINT,
-        )
+        raise damaged_log(f"entry {purged.index} is of term {runs[number].term}, but it was purged as {purged}", directory)

@@ -19,7 +19,7 @@ import msgspec
 from raft_engine.errors import Damaged
 from raft_engine.storage import checksummed_json
 from raft_engine.storage.files import Files
-from raft_engine.storage.log.checks import LOST_HINT, SEGMENT_SUFFIX
+from raft_engine.storage.log.checks import SEGMENT_SUFFIX, damaged_log
 from raft_engine.types.unreadable import UNREADABLE
 
 NOTE_NAME: Final = "damage.json"
@@ -39,11 +39,10 @@ class DamageNote(msgspec.Struct, frozen=True):
 
     def error(self, directory: Path) -> Damaged:
         """Return the error with which a start refuses the log."""
-        return Damaged(
+        return damaged_log(
             f"{self.message} (found at {self.found_at}, while the node ran)",
-            path=str(directory / self.segment),
+            directory / self.segment,
             offset=self.offset,
-            hint=LOST_HINT,
             record=self.record,
         )
 
@@ -95,4 +94,4 @@ def note_damage(directory: Path, error: Damaged, files: Files) -> None:
 
 
 def _unreadable(path: str) -> Damaged:
-    return Damaged("the log is damaged, and the file that records where is unreadable too", path=path, hint=LOST_HINT)
+    return damaged_log("the log is damaged, and the file that records where is unreadable too", path)

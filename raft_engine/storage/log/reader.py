@@ -23,7 +23,7 @@ from typing import Final
 
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.files import Files, open_file, storage_failed
-from raft_engine.storage.log.checks import LOST_HINT, Marks, load_segment
+from raft_engine.storage.log.checks import Marks, damaged_log, load_segment
 from raft_engine.storage.log.damage_note import note_damage
 from raft_engine.storage.log.index import SegmentIndex, read_table, write_index
 from raft_engine.storage.log.state import Segment
@@ -162,9 +162,9 @@ class SegmentReader:
                     return
             found = load_segment(self._files.read_whole(path), path, None, Marks(), is_newest=True)[1].last.index
         except FileNotFoundError:
-            raise Damaged("this log segment was removed", path=str(path), hint=LOST_HINT) from None
+            raise damaged_log("this log segment was removed", path) from None
         if found < last_index:
-            raise Damaged(f"entry {found + 1}: the log segment was cut short", path=str(path), hint=LOST_HINT)
+            raise damaged_log(f"entry {found + 1}: the log segment was cut short", path)
 
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
         """Return the entries, or None if entries were removed from the log meanwhile."""
@@ -274,9 +274,9 @@ def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> li
         try:
             entry = decode_record(data, offset - offsets[0])
         except RecordError as error:
-            raise Damaged(f"entry {index}: {error.reason}", path=str(path), offset=offset, hint=LOST_HINT) from error
+            raise damaged_log(f"entry {index}: {error.reason}", path, offset=offset) from error
         if entry.index != index:
-            raise Damaged(f"expected index {index}, found entry {entry}", path=str(path), offset=offset, hint=LOST_HINT)
+            raise damaged_log(f"expected index {index}, found entry {entry}", path, offset=offset)
         entries.append(entry)
     return entries
 

@@ -31,13 +31,12 @@ from zlib import crc32
 
 import msgspec
 
-from raft_engine.errors import Damaged, RaftError, StorageFailed
+from raft_engine.errors import RaftError, StorageFailed
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.files import Files, SyncError, disk_errors, storage_failed, unlink_if_present
 from raft_engine.storage.hard_state import HardStateFile
 from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
-    LOST_HINT,
     MARKS_MAGIC,
     MARKS_NAME,
     SEGMENT_SUFFIX,
@@ -46,6 +45,7 @@ from raft_engine.storage.log.checks import (
     check_purge_mark,
     check_segment_header,
     check_segment_names,
+    damaged_log,
     decode_marks,
     load_segment,
     read_segment_header,
@@ -563,9 +563,7 @@ class SegmentLog:
             segments = segment_paths(self.directory, files)
             marks_path = self.directory / MARKS_NAME
             if segments and not files.exists(marks_path):
-                raise Damaged(
-                    "the log's marks file is missing, although log segments exist", path=str(marks_path), hint=LOST_HINT
-                )
+                raise damaged_log("the log's marks file is missing, although log segments exist", marks_path)
             self._marks_file = TwoSlots(files, marks_path, MARKS_MAGIC, msgspec.msgpack.encode(Marks()))
             undo.callback(self._marks_file.close)
             self._marks = decode_marks(self._marks_file.value, marks_path)
