@@ -9,6 +9,7 @@ from threading import get_ident
 
 from raft_engine.api.pending_write import PendingWrite, not_taken, timed_out
 from raft_engine.api.requests import Requests
+from raft_engine.common.tasks import wait_set
 from raft_engine.errors import Overloaded, Rejected, refused
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.tickets import NO_TICKET, Done, WriteDone, resolve
@@ -266,10 +267,7 @@ class Writes(Requests):
         tickets = [self._loop.write(data, functools.partial(keep, position)) for position, data in enumerate(datas)]
         try:
             if datas:
-                async with asyncio.timeout(timeout_s):
-                    await all_done.wait()
-        except TimeoutError:
-            pass
+                await wait_set(all_done, timeout_s)
         finally:
             not_begun = [self._loop.withdraw(ticket) for ticket in tickets]
         return [

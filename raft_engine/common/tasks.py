@@ -20,7 +20,7 @@ class Tasks(set[asyncio.Task[Any]]):
         return task
 
 
-async def wait_set(event: asyncio.Event, timeout_s: float) -> bool:
+async def wait_set(event: asyncio.Event, timeout_s: float | None) -> bool:
     """Wait until the event is set. Return False after the timeout."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):

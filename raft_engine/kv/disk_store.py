@@ -62,7 +62,7 @@ from raft_engine.kv.database import VACUUM_PAGES, Closed, Database, Pinned
 from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
-from raft_engine.kv.listing import Lister, Span, changes_from
+from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.salvage import salvage
@@ -600,7 +600,7 @@ class DiskStore(KeyValueStore, SendsFile):
             # plain bytes.
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
             try:
-                with self.known_damage.recording(), Lister(now.database).span(start, prefix, changes) as (written, span):
+                with self.known_damage.recording(), open_span(now.database, start, prefix, changes) as (written, span):
                     # Otherwise, a layer was written meanwhile, and this read saw only a part of
                     # that layer.
                     if written <= applied:
@@ -631,7 +631,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 return now.database.meta.key_count, now.database.meta.data_bytes
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], b"", b"")
             try:
-                written, key_count, data_bytes = Lister(now.database).counts_after(changes)
+                written, key_count, data_bytes = counts_after(now.database, changes)
             except Closed:
                 self._check_replaced(now.database)
             except RaftError as error:

@@ -30,14 +30,10 @@ class DiskView:
     def __init__(self, last_applied: LogId, damage: KnownDamage, *, checks_structure: bool = False) -> None:
         self.damage = damage
         self.checks_structure = checks_structure
-        self._last_applied = last_applied
+        self.last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
         self._finalizer = weakref.finalize(self, _release, self._pinned)
         self._finalizer.atexit = False
-
-    @property
-    def last_applied(self) -> LogId:
-        return self._last_applied
 
     @property
     def key_count(self) -> int:

@@ -120,39 +120,31 @@ def _growth(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -
     return len(sizes) - sum(count for count, _ in old), sum(sizes) - sum(size for _, size in old)
 
 
-class Lister:
-    """Reads one database, for one caller at a time."""
+@contextlib.contextmanager
+def open_span(
+    database: Database, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]
+) -> Iterator[tuple[LogId, Span]]:
+    """Yield the last entry in the database and a span of its keys, both from the same moment.
 
-    def __init__(self, database: Database) -> None:
-        self._path = database.path
-        self._reader = database.list_reader
+    Raises:
+        Damaged: Stored data is corrupt.
+        StorageFailed: The disk failed.
+        Closed: The database is closed.
+    """
+    with database.list_reader.transaction() as connection:
+        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, changes)
 
-    @contextlib.contextmanager
-    def span(self, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]) -> Iterator[tuple[LogId, Span]]:
-        """Yield the last entry in the database and a span of its keys, both from the same moment.
 
-        Raises:
-            Damaged: Stored data is corrupt.
-            StorageFailed: The disk failed.
-            Closed: The database is closed.
-        """
-        with self._reader.transaction() as connection:
-            yield read_meta(connection, self._path).applied, Span(connection, self._path, start, prefix, changes)
+def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
+    """Return the last entry in the database, and the number and size of the keys after `changes`.
 
-    def counts_after(self, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
-        """Return the last entry in the database, and the number and size of the keys after `changes`.
-
-        Raises:
-            Damaged, StorageFailed, Closed: For the same reasons as in `span`.
-        """
-        with self._reader.transaction() as connection:
-            meta = read_meta(connection, self._path)
-            keys, size = _growth(connection, changes)
-        return meta.applied, meta.key_count + keys, meta.data_bytes + size
-
-    def close(self) -> None:
-        """Wait for the current caller, then close. May be called repeatedly."""
-        self._reader.close()
+    Raises:
+        Damaged, StorageFailed, Closed: For the same reasons as in `open_span`.
+    """
+    with database.list_reader.transaction() as connection:
+        meta = read_meta(connection, database.path)
+        keys, size = _growth(connection, changes)
+    return meta.applied, meta.key_count + keys, meta.data_bytes + size
 
 
 def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:

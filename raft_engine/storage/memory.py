@@ -10,6 +10,8 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
 
 import msgspec
 
@@ -40,11 +42,9 @@ class MemoryLog:
         with self._lock:
             entries = list(self._entries)
             purged = self._purged
-        runs: list[LogRun] = []
-        for entry in entries:
-            if not runs or (runs[-1].term, runs[-1].node_id) != (entry.term, entry.node_id):
-                runs.append(LogRun(entry.index, entry.term, entry.node_id))
-        return LogState(purged, entries[-1].log_id if entries else purged, tuple(runs), tuple(memberships_in(entries)))
+        leaders = groupby(entries, key=attrgetter("term", "node_id"))
+        runs = tuple(LogRun(next(run).index, term, node_id) for (term, node_id), run in leaders)
+        return LogState(purged, entries[-1].log_id if entries else purged, runs, tuple(memberships_in(entries)))
 
     def hard_state(self) -> HardState:
         return self._hard_state

@@ -164,16 +164,17 @@ class DataDir:
         reset.
         """
         with self._identity_lock:
-            now = self._identity
-            kept = {name: getattr(now, name) for name in _KEPT_HERE}
-            self._save_identity(msgspec.structs.replace(identity, **kept))
+            kept = {name: getattr(self._identity, name) for name in _KEPT_HERE}
+            log_created = identity.log_created or self._identity.log_created
+            boot_count = max(identity.boot_count, self._identity.boot_count)
+            self._save_identity(identity, log_created=log_created, boot_count=boot_count, **kept)
 
     def name_boot(self, name: str) -> None:
         """Store the name of this start durably, before it is reported to peers."""
         with self._identity_lock:
             identity = self._identity
             boots = (Boot(identity.boot_count, name), *identity.boots)[:BOOTS_KEPT]
-            self._save_identity(msgspec.structs.replace(identity, boots=boots))
+            self._save_identity(identity, boots=boots)
 
     def keep_known_boots(
         self,
@@ -190,7 +191,7 @@ class DataDir:
         kept = tuple(KnownBoot(*peer, boot, where.get(peer, ""), last.get(peer)) for peer, boot in sorted(known.items()))
         with self._identity_lock:
             if kept != self._identity.known:
-                self._save_identity(msgspec.structs.replace(self._identity, known=kept))
+                self._save_identity(self._identity, known=kept)
 
     def fence(self, why: str, superseded_by: str = "") -> None:
         """Exclude this node durably, also after later starts.
@@ -201,19 +202,19 @@ class DataDir:
         """
         with self._identity_lock:
             if not self._identity.fenced:
-                self._save_identity(msgspec.structs.replace(self._identity, fenced=why, superseded_by=superseded_by))
+                self._save_identity(self._identity, fenced=why, superseded_by=superseded_by)
 
     def keep_replaced(self, replaced: Replaced) -> None:
         """Add replaced clusters that another member reported."""
         with self._identity_lock:
             together = merged(self._identity.replaces, replaced)
             if together != self._identity.replaces:
-                self._save_identity(msgspec.structs.replace(self._identity, replaces=together))
+                self._save_identity(self._identity, replaces=together)
 
     def confirm_copy(self) -> None:
         """Store durably that this copy is confirmed. The copy's hard state must already be complete."""
         with self._identity_lock:
-            self._save_identity(msgspec.structs.replace(self._identity, copied=Copied.NO))
+            self._save_identity(self._identity, copied=Copied.NO)
 
     def accept_copy(self) -> None:
         """Let the next start use this copy as the node's directory, because the operator has
@@ -221,15 +222,13 @@ class DataDir:
         """
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
-            accepted = msgspec.structs.replace(self._identity, copied=Copied.NO, hard_state_created_at=created_at)
-            self._save_identity(accepted)
+            self._save_identity(self._identity, copied=Copied.NO, hard_state_created_at=created_at)
 
     def end_in_order(self) -> None:
         """Store durably that this run has ended cleanly, so that the directory may be moved."""
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
-            ended = msgspec.structs.replace(self._identity, ended_in_order=True, hard_state_created_at=created_at)
-            self._save_identity(ended)
+            self._save_identity(self._identity, ended_in_order=True, hard_state_created_at=created_at)
 
     def start_anew(self, replace: Callable[[], None]) -> None:
         """Let `replace` exchange the content of the locked directory, and load the new identity as
@@ -251,7 +250,7 @@ class DataDir:
         """Store durably that entries may be acknowledged from now on."""
         with self._identity_lock:
             if not self._identity.log_created:
-                self._save_identity(msgspec.structs.replace(self._identity, log_created=True))
+                self._save_identity(self._identity, log_created=True)
 
     def open_stores(self) -> None:
         """Open log and snapshots after `close_stores`, and complete an interrupted wipe first.
@@ -426,15 +425,11 @@ class DataDir:
                 break
         return 0
 
-    def _save_identity(self, identity: Identity) -> None:
-        kept = msgspec.structs.replace(
-            identity,
-            log_created=identity.log_created or self._identity.log_created,
-            boot_count=max(identity.boot_count, self._identity.boot_count),
-        )
+    def _save_identity(self, identity: Identity, **changes: object) -> None:
+        changed = msgspec.structs.replace(identity, **changes)
         with disk_errors("saving the identity", self.path):
-            save_identity(self.path, kept, self._files)
-        self._identity = kept
+            save_identity(self.path, changed, self._files)
+        self._identity = changed
 
     def _note_first_segment(self) -> None:
         if not self._is_appending_first:

@@ -24,21 +24,6 @@ class Segment:
     this process has read or written every record of the segment.
     """
 
-    __slots__ = (
-        "count",
-        "descriptor",
-        "durable",
-        "end",
-        "header",
-        "index",
-        "is_verified",
-        "offsets",
-        "outline",
-        "path",
-        "seals",
-        "size",
-    )
-
     def __init__(self, path: Path, header: SegmentHeader, size: int) -> None:
         self.path = path
         self.header = header
