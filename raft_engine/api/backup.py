@@ -19,6 +19,7 @@ import msgspec
 
 from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import Pacer
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Refused, Stopped, StorageError
@@ -191,11 +192,8 @@ class BackupMaker:
 
         def work() -> Backup:
             meta, snapshot = self._hold_newest()
-            try:
+            with on_error(snapshot.close):
                 return Backup(describe(meta.last_log_id, meta.membership), snapshot, meta.size_bytes, abandoned)
-            except BaseException:
-                snapshot.close()
-                raise
 
         return await self._opened(work, abandoned)
 

@@ -21,6 +21,7 @@ import msgspec
 
 from raft_engine.api.backup import ClusterNames
 from raft_engine.api.raft import Raft
+from raft_engine.common.cleanup import on_error
 from raft_engine.common.tasks import Tasks
 from raft_engine.common.threads import in_thread
 from raft_engine.config import Config
@@ -496,13 +497,10 @@ class Member:
         except Damaged:
             self.data_dir.check_vote()  # a wrong vote makes an intact log look foreign
             raise
-        try:
+        with on_error(self.data_dir.close_stores):
             self.data_dir.check_vote()
             self.data_dir.log.sign_votes(self.identity.incarnation)
             self.data_dir.ensure_first_entry()
-        except BaseException:
-            self.data_dir.close_stores()
-            raise
 
     def _close_stores(self) -> None:
         self.release_state_machine()

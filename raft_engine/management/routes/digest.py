@@ -27,7 +27,6 @@ routes: Final = Routes()
     "POST /v1/barrier",
     Role.OPERATE,
     "Append an empty entry and wait until enough voters hold it, not counting the excluded voters. Leader only.",
-    request=schema.BarrierRequest,
     query=("wait", "forward"),
     replies={200: schema.BarrierReply},
     codes=(
@@ -41,8 +40,7 @@ routes: Final = Routes()
         *LEADER_ONLY,
     ),
 )
-async def barrier(call: Call) -> Reply:
-    body: schema.BarrierRequest = call.body
+async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
     outcome = await call.context.raft().barrier(
         frozenset(NodeId(node_id) for node_id in body.exclude),
         marker=MARK_DATA if body.digest else b"",
