@@ -223,6 +223,10 @@ class DiskStore(KeyValueStore, SendsFile):
         self._is_closed = False
         self._is_urgent = False
         self._is_idle = False
+        self._explained_at = time.monotonic()
+        """When a checkpoint last succeeded, or had one of the store's own views in its way."""
+        self._held_by_others_s = 0.0
+        """For how long checkpoints have failed since then."""
         self._quick_reads = 0
         self._blocks = threading.local()
         self._frozen_bytes = 0
@@ -520,7 +524,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 )
             )
         held_bytes, held_s = wal.held.size, time.monotonic() - wal.held_since
-        if held_bytes > ALARM_BYTES and held_s > (ALARM_BESIDE_VIEWS_S if self.view_count else ALARM_AFTER_S):
+        if held_bytes > ALARM_BYTES and (held_s > ALARM_BESIDE_VIEWS_S or self._held_by_others_s > ALARM_AFTER_S):
             detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
             hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
             found.append(Alarm("wal_held", detail, hint, node_id))
@@ -879,10 +883,7 @@ class DiskStore(KeyValueStore, SendsFile):
             database.check_in_place()
             self._fit_to_space()
         vacuum_pages = min(VACUUM_PAGES, self.changes_max - CHANGES_MIN)
-        if layer.items or layer.remembered or applied != self._durable:
-            database.write(layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages)
-        elif database.wal.size() and not self._open_views():
-            database.shrink()
+        self._write_and_checkpoint(database, layer, applied, vacuum_pages)
         self._limit_views(database)
         for job, result in layer.jobs:
             result.set_result(job(database))
@@ -902,6 +903,16 @@ class DiskStore(KeyValueStore, SendsFile):
             read = ReadCache() if layer.items else self._now.read
             self._now = msgspec.structs.replace(self._now, layers=self._now.layers[:-1], read=read)
             self._changed.notify_all()
+
+    def _write_and_checkpoint(self, database: Database, layer: _Layer, applied: LogId, vacuum_pages: int) -> None:
+        begun, has_views = time.monotonic(), bool(self._open_views())
+        if layer.items or layer.remembered or applied != self._durable:
+            database.write(layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages)
+        elif database.wal.size() and not has_views:
+            database.shrink()
+        if has_views or not database.wal.held.size:
+            self._explained_at = time.monotonic()
+        self._held_by_others_s = begun - self._explained_at
 
     def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
         """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""

@@ -17,6 +17,7 @@ import os
 import threading
 import time
 from array import array
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -74,6 +75,11 @@ class WriteAheadLog:
     def release(self) -> None:
         """Record that every frame is in the file."""
         self.held, self._page_crcs = Held(), array("L")
+        # After a truncation, ext4 (auto_da_alloc) writes out the whole file when any descriptor of it
+        # is next closed. That costs nothing now. The end of a long view would do it with the GIL held,
+        # and miss enough heartbeats for an election.
+        with suppress(OSError):
+            os.close(os.open(self.path, os.O_RDONLY))
 
     def verify(self, held: Held) -> None:
         """Verify a part of the log that was held, and that no checkpoint can have removed since.

@@ -195,6 +195,30 @@ def test_another_reader_that_holds_the_write_ahead_log_is_an_alarm(stores, tmp_p
     wait_until(lambda: log.store.alarms(1) == ())
 
 
+def test_the_end_of_a_long_view_is_no_alarm(stores, monkeypatch):
+    for name, value in (("ALARM_BYTES", 10_000), ("ALARM_AFTER_S", 0), ("IDLE_S", 3600)):
+        monkeypatch.setattr(disk_store, name, value)
+    log = stores("sm")
+    with closing(older_view(log)):
+        fill(log, b"a")
+    assert log.store._now.database.wal.held.size > 10_000
+    assert log.store.alarms(1) == ()
+
+
+def test_a_truncated_write_ahead_log_is_closed_once_while_it_is_empty(stores, tmp_path, monkeypatch):
+    """Otherwise ext4 writes out the whole log at the end of the next view, which holds the GIL."""
+    log, closed, close = stores("sm"), [], os.close
+
+    def recording_close(descriptor):
+        closed.append(os.fstat(descriptor))
+        close(descriptor)
+
+    monkeypatch.setattr(os, "close", recording_close)
+    fill(log, b"a")
+    wal = (tmp_path / "sm" / "state-1.db-wal").stat()
+    assert {file.st_size for file in closed if os.path.samestat(file, wal)} == {0}
+
+
 def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
     log, wal = stores("sm"), tmp_path / "sm" / "state-1.db-wal"
