@@ -16,7 +16,7 @@ def _expect(_machine: Replicated, program: bytes | None) -> None:
 
 
 _EXPECT: Final[Command[..., None]] = Command(_expect, recipes_since=TRACKED)
-_EXPECT.name = EXPECTATION
+_EXPECT.__set_name__(Replicated, EXPECTATION)
 
 
 def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) -> Any:

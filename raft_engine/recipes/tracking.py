@@ -52,7 +52,7 @@ class Tracker:
         """The real values of the attributes that are set aside for the current command."""
         self._exposed: dict[str, list[bytes] | Exception] = {}
         """The encoded values of the unused attributes when the current command took `vars(self)`."""
-        uses = attributes.used_by_commands(type(machine))
+        uses = attributes.used_by_commands(machine.__class__)
         undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
@@ -95,7 +95,11 @@ class Tracker:
         value = self._value(name)
         try:
             return [] if value is ABSENT else encoded(value, self.names)
-        except (CannotKeep, RuntimeError) as error:  # the value is a callback, or another thread is changing it
+        except Exception as error:
+            # Another thread that changes the value causes a `RuntimeError`. An object that only the
+            # process uses, such as a proxy, may raise anything.
+            if name in self.used and not isinstance(error, CannotKeep | RuntimeError):
+                raise
             return error
 
     def first_value(self, name: str) -> Any:

@@ -80,6 +80,16 @@ def test_what_only_queries_and_other_threads_change_stays_out(caplog):
     assert (["now_ms"], "") == ([*cluster.nodes[1].raft_state.values()], caplog.text)
 
 
+def test_an_object_that_no_command_uses_may_refuse_to_be_read():
+    class Proxy:
+        def __getattribute__(self, name):
+            raise LookupError(name)
+
+    machine = cluster_with(id)[0]()
+    machine.request = Proxy()
+    assert MemoryCluster({1: lambda: machine}).snapshot(1)
+
+
 def test_a_local_attribute_stays_out():
     cls, cluster = cluster_with(counting("_count", setattr), raft_local=("_count",))
     cluster.client(cls).run()
