@@ -167,6 +167,30 @@ def test_members_and_clients_of_0_3_0_work_with_those_of_this_release(make_shops
     shops.assert_equal_digests()
 
 
+def test_members_of_0_4_0_work_with_those_of_this_release(make_shops, tmp_path):
+    old, shops = source_of("493996a", tmp_path), make_shops("Shop", 3)
+
+    def until_version(node, version):
+        is_reached = f"lambda _: shop.raft_versions.get(0) == {version}"
+        assert True is shops.ask(node, f"bool(raft.run(lambda raft: raft.wait(60).metrics({is_reached}, 'the version')))")
+
+    for node in (1, 2, 3):
+        shops.start(node, old)
+    until_version(1, 4)
+    steps = [(1, ROOT, 4), (2, ROOT, 4), (2, old, 4), (2, ROOT, 4), (3, ROOT, 5)]
+    for number, (node, source, version) in enumerate(steps):
+        assert shops.ask(node, SNAPSHOT)
+        shops.stop(node)
+        shops.start(node, source)
+        until_version(node, version)
+        shops.ask(node, f"shop.order('item {number}', '2')")
+    for node in (1, 2, 3):
+        assert [f"item {number}" for number in range(len(steps))] == shops.ask(
+            node, "shop.look(lambda shop: [*shop.waiting])"
+        )
+    shops.assert_equal_digests()
+
+
 DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"
 
 

@@ -11,7 +11,7 @@ import pytest
 from raft_engine.recipes import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.core.builder import at, entry
-from tests.recipes.golden import make_theatre
+from tests.recipes.golden import make_rollback, make_theatre
 from tests.recipes.golden.make_shops import made, path_of
 from tests.recipes.golden.shop import Fatal, Order, Shop, Unreadable
 from tests.recipes.nodes import Node
@@ -69,6 +69,21 @@ def test_the_golden_log_and_state_of_version_4_give_the_same_state():
     assert [*replayed.raft_content()] == [*restored.raft_content()]
     assert (make_theatre.TICKET, True) == (restored.tickets[0], restored.tickets[0] is restored.by_seat["1A"])
     assert 4000 <= restored.raft_state.leases.age_ms(restored.locks["job"].changed)
+
+
+def test_version_5_is_written_unchanged():
+    cluster = make_rollback.made()
+    assert make_rollback.LOG.read_bytes() == msgspec.msgpack.encode([entry.data for entry in cluster.log])
+    assert make_rollback.STATE.read_bytes() == b"".join(cluster.snapshot(1)[1])
+
+
+def test_the_golden_log_and_state_of_version_5_give_the_same_state():
+    replayed, restored, state = make_rollback.Later(), make_rollback.Later(), make_rollback.STATE.read_bytes()
+    for index, data in enumerate(msgspec.msgpack.decode(make_rollback.LOG.read_bytes()), start=1):
+        replayed.apply([entry(1, index, data)])
+    restored.restore([state], at(1, index))
+    assert state == b"".join(replayed.snapshot()) == b"".join(restored.snapshot())
+    assert (2, ["before"]) == (restored._number, restored.receipts)
 
 
 def test_a_node_takes_a_snapshot_when_version_4_begins_only_if_it_has_applied_commands_before():
