@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from tests.rehearsal import sandbox
-from tests.rehearsal.events import EVENTS, UPGRADE
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, UPGRADE
 from tests.rehearsal.image import build_image
 from tests.rehearsal.programs import Failure
 from tests.rehearsal.runner import rehearse
@@ -38,10 +38,12 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def rehearse_each_cluster(options: argparse.Namespace) -> int:
-    events = options.events or list(EVENTS)
+    chosen = options.events or list(EVENTS)
+    events = [name for name in chosen if name not in ETCD_EVENTS]
+    on_etcd = [name for name in chosen if name in ETCD_EVENTS]
     upgrade = events.index(UPGRADE) if UPGRADE in events else len(events)
     settings = [f"--megabytes={options.megabytes}", *["--calm"] * options.calm]
-    for part in filter(None, (events[:upgrade], events[upgrade:])):
+    for part in filter(None, (events[:upgrade], events[upgrade:], on_etcd)):
         if part[0] == UPGRADE:
             collect_released_wheels()
         if code := sandbox.run_inside(sys.executable, "-m", "tests.rehearsal", "--inside", *settings, *part):

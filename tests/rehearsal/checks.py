@@ -6,7 +6,6 @@ from typing import Final
 
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.programs import Failure
-from tests.rehearsal.services import Service
 
 SHOWN_MAX: Final = 5
 """Problems of one check."""
@@ -25,16 +24,16 @@ def digests_are_equal(cluster: Cluster) -> list[str]:
 
 
 def doctor_finds_no_problem(cluster: Cluster) -> list[str]:
-    findings = cluster.operator.data("raftctl doctor")["findings"]
+    findings = cluster.findings()
     return [f"doctor finds {one['rule']}: {one['evidence']}" for one in findings if one["severity"] != "info"]
 
 
 def clients_got_right_answers(cluster: Cluster) -> list[str]:
-    return cluster.clients.problems
+    return cluster.problems_of_clients()
 
 
 def no_service_has_exited(cluster: Cluster) -> list[str]:
-    before, cluster.services = cluster.services, {node: Service.on(host) for node, host in cluster.hosts.items()}
+    before, cluster.services = cluster.services, cluster.read_services()
     problems = {node: service.problem(before.get(node)) for node, service in cluster.services.items()}
     return [f"the service of node {node} {problem}" for node, problem in problems.items() if problem]
 

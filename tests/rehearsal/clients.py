@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from tests.rehearsal.ledger import Ledger
 from tests.rehearsal.programs import wait_until
@@ -69,6 +69,13 @@ class Clients:
         """Read all data of a node, and return what is wrong with it."""
         return [f"{address}: {problem}" for problem in self.ledger.judge_copy(partial(self._store.read_all, address))]
 
+    def timed(self, write: Callable[[], Any]) -> Any:
+        """Return the result of a write, and record how long the write took."""
+        began = time.monotonic()
+        result = write()
+        self.write_times_s.append(time.monotonic() - began)
+        return result
+
     def _repeat(self, step: Callable[[], None]) -> None:
         self._turns.append(turn := threading.Lock())
         try:
@@ -83,9 +90,7 @@ class Clients:
         # A new key shows a lost write for ever, and an overwritten one shows an old value.
         key = self._new_key() if self._writes[client] % 4 else f"{PREFIX}client-{client}"
         value = random.randbytes(LARGE_BYTES if random.random() < 0.01 else SMALL_BYTES)
-        began = time.monotonic()
-        self._write(store, {key: value})
-        self.write_times_s.append(time.monotonic() - began)
+        self.timed(lambda: self._write(store, {key: value}))
         self._writes[client] += 1
 
     def _read_once(self, store: Store, client: int) -> None:

@@ -16,13 +16,31 @@ from tests.rehearsal.store import Store
 
 
 class Cluster:
+    unit = "raft-engine"
+
     def __init__(self, operator: Shell, hosts: dict[int, Host]) -> None:
         self.operator = operator
         self.hosts = hosts
-        self.services = {node: Service.on(host) for node, host in hosts.items()}
+        self.services = self.read_services()
         """The services that must keep running, as they were at the last check."""
         self._addresses = [host.address for host in hosts.values()]
-        self.clients = Clients(lambda: Store(self._connect(), self._addresses))
+        self.clients = Clients(self.store)
+
+    def store(self) -> Store:
+        """Return a new connection of an application."""
+        return Store(self._connect(), self._addresses)
+
+    def start_clients(self) -> None:
+        self.clients.start()
+
+    def problems_of_clients(self) -> list[str]:
+        return self.clients.problems
+
+    def findings(self) -> list[Any]:
+        return self.operator.data("raftctl doctor")["findings"]
+
+    def read_services(self) -> dict[int, Service]:
+        return {node: Service.on(host, self.unit) for node, host in self.hosts.items()}
 
     def expect_restart(self, *nodes: int) -> None:
         """Announce that the present event starts the services of these nodes anew."""
@@ -31,7 +49,7 @@ class Cluster:
 
     def excuse_exits(self, node: int) -> int:
         """Accept that the present event has made a service exit, and return how often."""
-        before, self.services[node] = self.services[node], Service.on(self.hosts[node])
+        before, self.services[node] = self.services[node], Service.on(self.hosts[node], self.unit)
         return self.services[node].restarts - before.restarts
 
     def replace_host(self, old: int, new: int, host: Host) -> None:

@@ -102,8 +102,8 @@ class Host:
         return run(*self._entrance(), *words)
 
     def journal(self) -> str:
-        """Return what the package's units have logged, in all boots."""
-        return self.attempt("journalctl", "--merge", "--output=short-precise", "--unit=raft-*").stdout
+        """Return what the package's units and etcd have logged, in all boots."""
+        return self.attempt("journalctl", "--merge", "--output=short-precise", "--unit=raft-*", "--unit=etcd").stdout
 
     def path(self, path: str) -> Path:
         """Return the path under which the rehearsal reaches a file of the host."""

@@ -11,7 +11,9 @@ from typing import Final
 from tests.rehearsal.programs import CLEAN_ENVIRONMENT, run
 from tests.rehearsal.sandbox import CACHE, CONFINED, SCRATCH
 
-PACKAGES: Final = "systemd,systemd-sysv,libpam-systemd,dbus,openssh-server,sudo,python3,python3-venv,iproute2,procps"
+PACKAGES: Final = (
+    "systemd,systemd-sysv,libpam-systemd,dbus,openssh-server,sudo,python3,python3-venv,iproute2,procps,etcd-server"
+)
 DEBOOTSTRAP: Final = ("debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm")
 SET_UP: Final = Path(__file__).with_name("image.sh").read_text("utf-8")
 IMAGE: Final = CACHE / f"image-{hashlib.sha256(repr((DEBOOTSTRAP, SET_UP)).encode()).hexdigest()[:12]}"

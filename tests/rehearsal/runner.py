@@ -6,7 +6,8 @@ the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB 
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
 timers, a revocation, a renewal, reboots, a disk that hangs, a disk that fills, and a replaced machine.
 The clients rest during a restore. A second cluster begins on the last release, and is adopted and
-upgraded.
+upgraded. A third cluster is Debian's etcd service, which is rebuilt, restarted and restored under the
+same clients and a watcher.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
 retries. The pauses are not asserted. `build/rehearsal/` keeps the commands, their output and the
@@ -23,8 +24,10 @@ from typing import Final
 
 from tests.rehearsal.checks import problems_of
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import NAME, deploy, deploy_last_release
-from tests.rehearsal.events import EVENTS, UPGRADE
+from tests.rehearsal.deployment import deploy, deploy_last_release
+from tests.rehearsal.etcd.cluster import EtcdCluster
+from tests.rehearsal.etcd.deployment import deploy_etcd
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, UPGRADE
 from tests.rehearsal.hosts import Host, create_network
 from tests.rehearsal.programs import Failure, require
 from tests.rehearsal.shell import Shell
@@ -36,7 +39,12 @@ ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>7}  {}"
 
 def rehearse(events: list[str], *, megabytes: int, is_calm: bool) -> None:
     """Stop at the first event that fails, because the later ones need a healthy cluster."""
-    logs, form = (LOGS / UPGRADE, deploy_last_release) if events[0] == UPGRADE else (LOGS, deploy)
+    if events[0] in ETCD_EVENTS:
+        logs, form, kind = LOGS / "etcd", deploy_etcd, EtcdCluster
+    elif events[0] == UPGRADE:
+        logs, form, kind = LOGS / UPGRADE, deploy_last_release, Cluster
+    else:
+        logs, form, kind = LOGS, deploy, Cluster
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     print(f"Booting the hosts. Commands and journals are kept in {logs.relative_to(ROOT)}/.")
@@ -44,13 +52,13 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool) -> None:
     operator = Shell(Host("desk", 100), logs / "operator.log")
     hosts = {node: Host(f"n{node}", node) for node in (1, 2, 3)}
     try:
-        print(f"Deploying {NAME} with {'long' if is_calm else 'default'} election timeouts.")
+        print(f"Deploying {kind.unit} with {'long' if is_calm else 'default'} election timeouts.")
         print(f"The deployment took {form(operator, hosts, is_calm=is_calm):.0f} s.")
-        print(f"Writing {megabytes} MB to {hosts[1].run('raft-engine', '--version').strip()}.")
-        cluster = Cluster(operator, hosts)
+        print(f"Writing {megabytes} MB to {hosts[1].run(kind.unit, '--version').splitlines()[0]}.")
+        cluster = kind(operator, hosts)
         clients = cluster.clients
         clients.fill(megabytes)
-        clients.start()
+        cluster.start_clients()
         print("\n" + ROW.format("event", "time", "writes", "longest pause", "terms", "result"))
         for name in events:
             _run_event(cluster, name)

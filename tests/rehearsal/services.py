@@ -17,8 +17,8 @@ class Service:
     """How often systemd has restarted the service by itself, since a person or a boot started it."""
 
     @classmethod
-    def on(cls, host: Host) -> Self:
-        shown = host.run("systemctl", "show", "raft-engine", "--property=SubState,InvocationID,NRestarts")
+    def on(cls, host: Host, unit: str) -> Self:
+        shown = host.run("systemctl", "show", unit, "--property=SubState,InvocationID,NRestarts")
         values = dict(line.split("=", 1) for line in shown.splitlines())
         return cls(values["SubState"], values["InvocationID"], int(values["NRestarts"]))
 

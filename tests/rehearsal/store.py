@@ -49,7 +49,7 @@ class Store:
                 self._leader = (self._leader + 1) % len(self.addresses)
                 raise
 
-        _retry(send)
+        retry(send)
 
     def read(self, address: str, key: str) -> bytes | None:
         reply = self._request(address, "GET", f"/{key}", {200, 404})
@@ -59,7 +59,7 @@ class Store:
         """Yield all keys and values of the clients, as one node has them."""
         query = {"prefix": PREFIX, "packed": "rows", "limit": 5000}
         while True:
-            reply = _retry(lambda: self._request(address, "GET", "", {200}, params=query))
+            reply = retry(lambda: self._request(address, "GET", "", {200}, params=query))
             page = msgspec.msgpack.decode(reply.content)
             yield from ((key.decode(), value) for key, value, _revision in page["rows"])
             if page["next"] is None:
@@ -78,7 +78,7 @@ class Store:
         return reply
 
 
-def _retry(request: Callable[[], httpx.Response]) -> httpx.Response:
+def retry(request: Callable[[], Any]) -> Any:
     end = time.monotonic() + RETRY_LIMIT_S
     while True:
         try:

@@ -10,6 +10,8 @@ import pytest
 
 from tests.rehearsal import checks
 from tests.rehearsal.clients import Clients
+from tests.rehearsal.etcd.store import encoded
+from tests.rehearsal.etcd.watcher import Watcher
 from tests.rehearsal.ledger import Ledger
 from tests.rehearsal.programs import Failure
 from tests.rehearsal.services import Service
@@ -115,7 +117,7 @@ def test_every_node_needs_the_same_digest(digests, count):
 
 @pytest.mark.parametrize(("severity", "count"), [("info", 0), ("warning", 1)])
 def test_only_information_from_doctor_is_no_problem(severity, count):
-    cluster = cluster_that_reports(findings=[{"rule": "disk", "severity": severity, "evidence": "full"}])
+    cluster = SimpleNamespace(findings=lambda: [{"rule": "disk", "severity": severity, "evidence": "full"}])
     assert len(checks.doctor_finds_no_problem(cluster)) == count
 
 
@@ -125,3 +127,28 @@ def test_a_check_that_cannot_run_is_a_problem_and_hides_no_other(monkeypatch):
 
     monkeypatch.setattr(checks, "CHECKS", (broken, lambda _cluster: ["restarted"]))
     assert checks.problems_of(None) == ["no answer", "restarted"]
+
+
+def watcher_after(message):
+    lists = iter([(5, {"a": 5}), (9, {"b": 9})])
+    watcher = Watcher(SimpleNamespace(revisions=lambda _prefix: next(lists), watch=lambda *_: [message]))
+    watcher.follow()
+    return watcher
+
+
+def change_of(key, revision):
+    return {"events": [{"kv": {"key": encoded(key), "mod_revision": str(revision)}}]}
+
+
+@pytest.mark.parametrize(("stored", "count"), [({"a": 5, "b": 7}, 0), ({"a": 6, "b": 7}, 1), ({"b": 7}, 1)])
+def test_a_watcher_that_missed_a_change_is_noticed(stored, count):
+    assert len(watcher_after(change_of("b", 7)).judge(stored)) == count
+
+
+def test_a_watch_that_goes_back_is_noticed():
+    with pytest.raises(Failure, match="not later"):
+        watcher_after(change_of("b", 5))
+
+
+def test_a_watcher_lists_again_when_the_history_is_gone():
+    assert watcher_after({"compact_revision": "8"}).judge({"b": 9}) == []

@@ -6,6 +6,7 @@ import pytest
 
 from tests.rehearsal import deployment, sandbox
 from tests.rehearsal.__main__ import parse
+from tests.rehearsal.etcd.deployment import documented
 from tests.rehearsal.programs import Failure
 
 
@@ -27,3 +28,17 @@ def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():
     create, apply = deployment.documented()
     assert create.split()[3:] == [deployment.NAME, "10.0.0.1", "10.0.0.2", "10.0.0.3"]
     assert "--package wheels" in apply
+
+
+@pytest.mark.parametrize(
+    ("section", "words"),
+    [
+        ("Connect", "--driver ssh"),
+        ("Rebuild a member", "rejoin-node cp1"),
+        ("Restart all members", "rolling-restart --yes"),
+        ("Backups", "save /backups/cp.db"),
+        ("Restore a snapshot", "restore /backups/cp.db"),
+    ],
+)
+def test_the_guide_for_etcd_has_the_commands_of_the_events(section, words):
+    assert any(words in line for line in documented(section))

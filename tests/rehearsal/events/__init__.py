@@ -10,10 +10,18 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.events import copies, credentials, disks, machines, rejoins, timers, triggers
+from tests.rehearsal.events import copies, credentials, disks, etcd, machines, rejoins, timers, triggers
 
 UPGRADE: Final = "upgrade"
 """This event begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
+ETCD_EVENTS: Final = {
+    "etcd-wrong-host": etcd.wrong_host,
+    "etcd-rejoin": etcd.healthy_leader,
+    "etcd-lost-disk": etcd.lost_disk,
+    "etcd-restart": etcd.restart,
+    "etcd-restore": etcd.restore,
+}
+"""These events share a cluster of etcd, and run last."""
 EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "heartbeat": triggers.heartbeat,
     "transfer-leader": triggers.transfer_leader,
@@ -36,4 +44,5 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "replace": machines.replace,
     "restore": copies.restore,
     UPGRADE: machines.upgrade,
+    **ETCD_EVENTS,
 }

@@ -1,0 +1,75 @@
+"""Forms a cluster of Debian's etcd service with TLS, and connects raftctl to it with the manual's commands."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from typing import Final
+
+from tests.rehearsal.deployment import accept_host_key, install_raftctl
+from tests.rehearsal.hosts import DATA, Host
+from tests.rehearsal.programs import require, wait_until
+from tests.rehearsal.shell import Shell
+from tests.rehearsal.wheels import ROOT, WHEELS
+from tests.samples import commands, sections
+
+ETCDUTL: Final = ROOT / ".venv/etcd-3.5/etcdutl"
+"""Debian 12 has no etcdutl."""
+NEW_CERTIFICATE: Final = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 365"
+
+
+def documented(section: str) -> list[str]:
+    """Return the commands of raftctl in a section of the guide."""
+    return [line for line in commands(sections("etcd.md")[section]) if line.startswith("raftctl ")]
+
+
+def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+    """Form the cluster `cp` of the members cp1 to cp3, and return how many seconds that took."""
+    require(ETCDUTL.exists(), f"{ETCDUTL} is missing\nhint: sh scripts/install_etcd.sh")
+    install_raftctl(operator, WHEELS, "raftctl[etcd]")
+    shutil.copy(ETCDUTL, operator.home / ".local/bin")
+    began = time.monotonic()
+    operator.type(f"{NEW_CERTIFICATE} -subj /CN=ca -out ca.crt -keyout ca.key")
+    _issue(operator, "client", "DNS:desk")
+    for node, host in hosts.items():
+        accept_host_key(operator, host)
+        _issue(operator, "member", f"IP:{host.address}")
+        host.path("/etc/etcd").mkdir()
+        for name in ("ca.crt", "member.crt", "member.key"):
+            shutil.copy(operator.home / name, host.path("/etc/etcd"))
+        with host.path("/etc/default/etcd").open("a") as file:
+            file.writelines(f'ETCD_{name}="{value}"\n' for name, value in _options(node, hosts, is_calm=is_calm).items())
+        host.path("/etc/fstab").write_text(f"{DATA} /var/lib/etcd none bind\n")
+        host.run(
+            "sh", "-c", "mount --all && chown -R etcd: /etc/etcd /var/lib/etcd && systemctl enable --now --no-block etcd"
+        )
+    for host in hosts.values():
+        wait_until(lambda host=host: host.attempt("systemctl", "is-active", "etcd").returncode == 0, "etcd has started")
+    for line in documented("Connect"):
+        operator.type(line)
+    return time.monotonic() - began
+
+
+def _issue(operator: Shell, name: str, address: str) -> None:
+    operator.type(
+        f"{NEW_CERTIFICATE} -subj /CN={name} -out {name}.crt -keyout {name}.key -CA ca.crt -CAkey ca.key"
+        f" -addext subjectAltName={address} -addext basicConstraints=CA:FALSE"
+    )
+
+
+def _options(node: int, hosts: dict[int, Host], *, is_calm: bool) -> dict[str, str]:
+    url = f"https://{hosts[node].address}"
+    tls = {
+        "CERT_FILE": "/etc/etcd/member.crt",
+        "KEY_FILE": "/etc/etcd/member.key",
+        "TRUSTED_CA_FILE": "/etc/etcd/ca.crt",
+        "CLIENT_CERT_AUTH": "true",
+    }
+    return {
+        "NAME": f"cp{node}",
+        "INITIAL_CLUSTER": ",".join(f"cp{number}=https://{host.address}:2380" for number, host in hosts.items()),
+        **dict.fromkeys(("LISTEN_CLIENT_URLS", "ADVERTISE_CLIENT_URLS"), f"{url}:2379"),
+        **dict.fromkeys(("LISTEN_PEER_URLS", "INITIAL_ADVERTISE_PEER_URLS"), f"{url}:2380"),
+        **{side + name: value for side in ("", "PEER_") for name, value in tls.items()},
+        **({"ELECTION_TIMEOUT": "3000"} if is_calm else {}),
+    }
