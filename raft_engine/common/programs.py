@@ -1,7 +1,8 @@
 """What the name of a node's program says about its digests. Nodes and raftctl share this rule.
 
 raft_engine.kv/VERSION    the key-value store
-HASH                      a replicated class
+HASH/values               a replicated class
+HASH                      the same on 0.4.0, whose digests cover the identity of objects
 CLASS/HASH/digest         an application's own state machine that supplies a digest
 CLASS/HASH/snapshot       any other state machine
 CLASS/HASH                the same on 0.4.0
@@ -10,6 +11,7 @@ CLASS/HASH                the same on 0.4.0
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Mapping
 from typing import Final
 
 ENCODING_CAUSE: Final = "the likely cause is that snapshot() gives different bytes for equal states, as pickle and sets do"
@@ -23,3 +25,14 @@ def hashes_own_snapshot(program: str) -> bool:
     for equal states, so a difference does not prove damage.
     """
     return re.fullmatch(r"[^/]+/[0-9a-f]{12}(/snapshot)?", program) is not None
+
+
+def differing_parts(nodes: Collection[Mapping[str, str]]) -> list[str]:
+    """Return the names of the attributes whose digests are not the same on all nodes."""
+    names = {name for parts in nodes for name in parts}
+    return sorted(name for name in names if len({parts.get(name) for parts in nodes}) > 1)
+
+
+def in_parts(names: Collection[str]) -> str:
+    """Return the words that name the differing attributes at the end of a finding, if there are any."""
+    return f", in {', '.join(names)}" if names else ""

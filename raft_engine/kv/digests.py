@@ -56,6 +56,8 @@ class Digest:
         """The time spent on taking the view and on the computation, including the pauses for clients."""
         self.value: Future[str] = Future()
         """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned."""
+        self.parts: dict[str, str] = getattr(view, "parts", {})
+        """The digest of each attribute of a replicated class. It is complete once `value` is set."""
         self.is_waiting = True
         """The computation has not started."""
         self.is_asked = False

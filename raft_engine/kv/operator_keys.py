@@ -43,10 +43,12 @@ class OperatorKeys(MemoryStore):
 
     Args:
         take_snapshot: Returns the application's current state, to be consumed in another thread,
-            and the last entry that the state includes.
+            and the last entry that the state includes. Its argument becomes `Digest.parts`.
     """
 
-    def __init__(self, take_snapshot: Callable[[], tuple[LogId, Iterator[bytes]]], *, views_in_thread: bool = False) -> None:
+    def __init__(
+        self, take_snapshot: Callable[[dict[str, str]], tuple[LogId, Iterator[bytes]]], *, views_in_thread: bool = False
+    ) -> None:
         super().__init__()
         self.views_in_thread = views_in_thread
         self._take_snapshot = take_snapshot
@@ -89,8 +91,8 @@ class OperatorKeys(MemoryStore):
 
     def _timed_view(self) -> tuple[_ApplicationView, float]:
         """Return a view and its cost in seconds. Most applications encode their whole state at once."""
-        begun = time.monotonic()
-        return _ApplicationView(*self._take_snapshot()), time.monotonic() - begun
+        begun, parts = time.monotonic(), dict[str, str]()
+        return _ApplicationView(*self._take_snapshot(parts), parts), time.monotonic() - begun
 
 
 def is_marked(entry: Entry) -> bool:
@@ -101,7 +103,8 @@ def is_marked(entry: Entry) -> bool:
 class _ApplicationView:
     """An application's state as rows of equal size, independent of the chunks of its snapshot."""
 
-    def __init__(self, last_applied: LogId, chunks: Iterator[bytes]) -> None:
+    def __init__(self, last_applied: LogId, chunks: Iterator[bytes], parts: dict[str, str]) -> None:
+        self.parts = parts
         self.last_applied = last_applied
         self.key_count = 0
         self.remembered_count = 0

@@ -248,6 +248,11 @@ class KeyValueStore(ABC):
         """
         self._digests.on_mark = on_mark
 
+    def report_as_mark(self, digest: Digest) -> None:
+        """Pass a digest to the watcher of marks, unless entries were applied since."""
+        if self._digests.on_mark is not None and digest.log_id == self.last_applied:
+            self._digests.on_mark(digest)
+
     def _view_for_digest(self, last_applied: LogId) -> View:
         """Return a view whose reader also verifies whatever else the store can check."""
         return self._view(last_applied)

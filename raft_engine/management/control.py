@@ -57,6 +57,8 @@ class NodeControl(Protocol):
     node_id: NodeId
     version: str
     """The version of the program."""
+    application_version: str
+    """The version of the application's state machine, or "" for the key-value store."""
     member: Member
     """Forms the cluster, wipes and restores the node's data, and asks the other members."""
     security: Security

@@ -417,6 +417,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         excluded: The code of the alarm that excludes this node from every quorum.
             The field is null if there is no such alarm.
         snapshot_is_point: Whether the newest snapshot has no copy of the data.
+        application: The version of the application's state machine. The key-value store has none.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: On the leader, how long the oldest entry that each member has not stored has
             waited. For the leader itself, a committed entry waits until it is applied.
@@ -463,6 +464,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_is_point: bool = False
     deployment: Deployment | None = None
     excluded: str | None = None
+    application: str | UnsetType = UNSET
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
     waiting_ms: dict[int, int] | UnsetType = UNSET
@@ -584,12 +586,15 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """SHA-256 of the replicated state after applying `index`. Only digests of the same `program` are comparable."""
+    """SHA-256 of the replicated state after applying `index`. Only digests of the same `program` are comparable.
+    For a replicated class, `parts` has the digest of each attribute.
+    """
 
     index: int
     digest: str
     algorithm: str = "sha256"
     program: str = ""
+    parts: dict[str, str] | UnsetType = UNSET
 
 
 class LogCheck(msgspec.Struct, frozen=True):

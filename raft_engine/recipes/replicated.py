@@ -352,11 +352,14 @@ class Replicated(ServedMachine):
         self._raft_tracker = self.raft_state.tracker
         self._raft_in_context(bool)
 
-    def raft_content(self) -> Iterator[bytes]:
-        return self.raft_state.content()
+    def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
+        return self.raft_state.content({} if parts is None else parts)
 
     def raft_program(self) -> str:
         return self.raft_state.interface.id
+
+    def _raft_version(self) -> str:
+        return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED

@@ -51,8 +51,8 @@ names that begin with `raft.`.
 - `-leases`: `noted`: the index of the latest `-time`; `ages`; `waiters`: for each lock,
   `process/ttl_ms` and the index of that lease's last change.
 
-In a digest, the fields of objects are sorted by name, and shapes omit their sixth item, the letters for
-the fields. A digest leaves out the results in the sessions, and the attributes that the node's class
+From this version on, a digest covers one line for each value, with its name and the hash that
+values/digest.py defines. A digest leaves out the results in the sessions, and the attributes that the node's class
 lacks.
 
 **The state, version 5**
@@ -86,6 +86,7 @@ from raft_engine.recipes.program import Program, Programs, code_of, describe
 from raft_engine.recipes.tracking import Tracker, encoded
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.digest import Frozen, digest_lines
 from raft_engine.recipes.values.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
 from raft_engine.recipes.values.fields import warn_once
 from raft_engine.recipes.values.from_plain import convert, like
@@ -368,17 +369,19 @@ class State:
         yield from chunks
 
     @_without_collections()
-    def content(self) -> Iterator[bytes]:
-        """Return the bytes that members compare."""
+    def content(self, parts: dict[str, str]) -> Iterator[bytes]:
+        """Return the bytes that members compare. Reading them puts the digest of each attribute into `parts`."""
         if not self.is_exact:
             with contextlib.suppress(*_NOT_VERSION_2):
                 return iter([*encode_in_slices(self._version_2())])
         sessions = self.sessions.to_bytes()
-        if self.is_recorded:  # the results depend on the version of the class that computed them
-            sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
-        writer = self._writer(Purpose.DIGEST)
-        self._write(writer, {**self._own(sessions), **self._declared()}, with_types=False)
-        return iter(writer.finish())
+        if not self.is_recorded:  # a member of 0.3.0 names no program, so raftctl compares it with this node
+            writer = self._writer(Purpose.VERSION_3)
+            self._write(writer, {**self._own(sessions), **self._declared()}, with_types=False)
+            return iter(writer.finish())
+        # The results are left out, as they depend on the version of the class that computed them.
+        sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
+        return digest_lines({name: Frozen(value) for name, value in (self._own(sessions) | self._declared()).items()}, parts)
 
     def _own(self, sessions: bytes) -> dict[str, Any]:
         """Return the parts of the state that are not attributes."""

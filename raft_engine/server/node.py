@@ -126,6 +126,7 @@ class Node:
     """
 
     version = __version__
+    application_version = ""
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ So a round compares the states after one entry. Any node whose round is due begi
                        The question makes the voters read their states. Nothing is written.
     the log grows      The leader appends a mark, at which every node reads its state.
 
-Each node that has read asks the voters, and judges only itself. A mark of `raftctl verify digest`
+Each node that has read asks the voters, and judges only itself. `raftctl verify digest`
 begins a round as well. The question is part of the request for a member's status, so an earlier
 release answers with its status, and counts as not comparable.
 
@@ -45,7 +45,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.raft import Raft
-from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
+from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, differing_parts, hashes_own_snapshot, in_parts
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.kv.digests import MARK_DATA, Digest
@@ -171,7 +171,9 @@ class Scrub:
         elif not digest.is_over:
             answer = DigestAnswer(self.program, is_coming=True)
         else:
-            answer = DigestAnswer(self.program, "" if digest.value.exception() else digest.value.result())
+            answer = DigestAnswer(
+                self.program, "" if digest.value.exception() else digest.value.result(), parts=digest.parts
+            )
         return msgspec.json.encode(answer)
 
     def _digest_at(self, index: int) -> Digest | None:
@@ -327,13 +329,14 @@ class Scrub:
             found = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
             is_coming = any(answer is not None and answer.is_coming for answer in answers.values())
             if found.has_majority or not is_coming or self._loop.time() >= deadline:
-                self._act_on(found, digest)
+                theirs = [answer.parts for node in found.differing if (answer := answers[node])]
+                self._act_on(found, digest, found.difference + in_parts(differing_parts([digest.parts, *theirs])))
             if not is_coming or self._loop.time() >= deadline or (found.has_majority and wait_s >= 1):
                 return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
 
-    def _act_on(self, found: Comparison, digest: Digest) -> None:
+    def _act_on(self, found: Comparison, digest: Digest, difference: str) -> None:
         """Record whether this node's state is wrong, or clear earlier findings. A copied directory
         is suspect, so it counts as wrong even without a majority against it.
         """
@@ -341,14 +344,14 @@ class Scrub:
         may_blame = self.damage.may_blame
         is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))
         if (found.has_majority and not found.is_in_majority) or is_lone_copy:
-            self.damage.blame(found.difference)
+            self.damage.blame(difference)
         elif found.is_in_majority or found.equal or not (found.differing or found.missing):
             self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
         if found.differing and not (found.has_majority if may_blame else found.is_in_majority):
             why = ", and no majority agrees, so it is not known which state is right" if may_blame else f"; {ENCODING_CAUSE}"
             if not self._disagreement:
-                logger.error("%s%s", found.difference, why)
-            self._disagreement = found.difference + why
+                logger.error("%s%s", difference, why)
+            self._disagreement = difference + why
         elif found.has_majority:
             self._disagreement = ""
 

@@ -18,7 +18,7 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.last_snapshot import plan_last_snapshot
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
-from raft_engine.service.program import machine_kind, program_of
+from raft_engine.service.program import machine_kind, program_of, version_of
 from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
 from raft_engine.storage.directory.new_cluster import StateKind
@@ -107,6 +107,7 @@ class ApplicationHost(Host):
         self._machine = self._maker.make()
         self.node.member.kind.admit(machine_kind(self._machine.inner))
         self.node.store, self.program = self._machine.keys, program_of(self._machine.inner)
+        self.node.application_version = version_of(self._machine.inner)
         return self._machine
 
     def engine_started(self, raft: Raft) -> None:

@@ -44,17 +44,22 @@ def program_of(machine: StateMachine) -> str:
     """Return a name that changes with the state machine's version.
 
     A replicated class names its own version. For any other state machine, the name is derived from
-    the source files of its class and base classes, and says what the digests cover
-    (`common/programs.py`). That ending also keeps a member of 0.4.0 from comparing its snapshot
-    with this node's, and leaving service over the difference.
+    the source files of its class and base classes. The ending says what the digests cover
+    (`common/programs.py`). It also keeps a member of 0.4.0 from comparing its digest with this
+    node's, and leaving service over the difference.
     """
     if isinstance(machine, ServedMachine):
-        return machine.raft_program()
+        return f"{machine.raft_program()}/values"
     if isinstance(machine, ExactlyOnce):
         return program_of(machine.inner)
     sources = b"".join(_hash_of_source(kind) for kind in type(machine).__mro__)
     covered = "digest" if isinstance(machine, SuppliesDigest) else "snapshot"
     return f"{type(machine).__name__}/{hashlib.sha256(sources).hexdigest()[:12]}/{covered}"
+
+
+def version_of(machine: StateMachine) -> str:
+    """Return the version that operators see. It changes with any edit of the class."""
+    return machine._raft_version() if isinstance(machine, ServedMachine) else program_of(machine).rpartition("/")[0]  # noqa: SLF001 (a subclass may have any public name)
 
 
 @functools.cache

@@ -75,9 +75,9 @@ class ServedMachine:
         """
 
     @abstractmethod
-    def raft_content(self) -> Iterator[bytes]:
-        """Return the bytes that the digest covers. Unlike a snapshot, these bytes are the same in
-        every release.
+    def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
+        """Return the bytes that the digest covers. Another thread reads them while entries are
+        applied, which also puts the digest of each attribute into `parts`.
         """
 
     @abstractmethod
@@ -85,6 +85,10 @@ class ServedMachine:
         """Return a fingerprint of the class. Digests are comparable only between nodes with the
         same fingerprint.
         """
+
+    @abstractmethod
+    def _raft_version(self) -> str:
+        """Return `raft_program` together with a fingerprint of the class's source."""
 
     @abstractmethod
     def raft_is_upgrading(self) -> bool:
@@ -272,10 +276,10 @@ class ServiceMachine:
             self.keys.known_damage.record_error(error)
             logger.exception("the state machine failed to take the snapshot for the digest at %s", log_id)
 
-    def _take_content(self) -> tuple[LogId, Iterator[bytes]]:
+    def _take_content(self, parts: dict[str, str]) -> tuple[LogId, Iterator[bytes]]:
         """Return the application's state, and the last entry that the state includes."""
         with self._gate:
-            return self._inner_applied, _compared(self.inner)
+            return self._inner_applied, _compared(self.inner, parts)
 
     def snapshot(self) -> Iterator[bytes]:
         self._leave_loop()
@@ -311,12 +315,12 @@ class DurableServiceMachine(ServiceMachine, DurableStateMachine):
         return self.inner.make_durable()
 
 
-def _compared(machine: StateMachine) -> Iterator[bytes]:
+def _compared(machine: StateMachine, parts: dict[str, str]) -> Iterator[bytes]:
     """Return the bytes that the nodes compare. A supplied digest leaves out the sessions of
     `ExactlyOnce`, because equal results may have different encodings.
     """
     if isinstance(machine, ServedMachine):
-        return machine.raft_content()
+        return machine.raft_content(parts)
     own = machine.inner if isinstance(machine, ExactlyOnce) else machine
     return iter([own.digest()]) if isinstance(own, SuppliesDigest) else machine.snapshot()
 

@@ -14,7 +14,7 @@ from raft_engine.recipes.calls import Command, Failure, NotYetSupported, Unknown
 from raft_engine.recipes.codec import Request
 from raft_engine.recipes.replaying import MissingAttribute
 from raft_engine.recipes.replicated import Replicated
-from raft_engine.recipes.values.exact import CannotKeep, Purpose, Writer
+from raft_engine.recipes.values.digest import Frozen
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.types.reply import Reply
@@ -168,7 +168,7 @@ class _Run:
         own = self.cluster.nodes[node].raft_program()
         same = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == own]
         for other in same:
-            if self._comparable(other, results[other]) != self._comparable(node, results[node]):
+            if _comparable(results[other]) != _comparable(results[node]):
                 one, two = (_shown(request, results[each]) for each in (node, other))
                 raise self._failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
@@ -223,22 +223,10 @@ class _Run:
         for node in others:
             other = self.cluster.nodes[node].raft_state.values()
             for name in sorted(one.keys() | other.keys()):
-                if self._comparable(first, one.get(name)) != self._comparable(node, other.get(name)):
+                if _comparable(one.get(name)) != _comparable(other.get(name)):
                     raise self._failed(
                         f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}"
                     )
-            if self._comparable(first, dict(sorted(one.items()))) != self._comparable(node, dict(sorted(other.items()))):
-                raise self._failed("the attributes are equal, but they share other objects on each node")
-
-    def _comparable(self, node: int, value: object) -> object:
-        if isinstance(value, Failure | Reply):
-            return type(value.error).__name__ if isinstance(value, Failure) else value.value
-        writer = Writer(self.cluster.nodes[node].raft_state.names, Purpose.DIGEST)
-        try:
-            writer.write(value)
-        except CannotKeep:
-            return type(value)
-        return writer.finish()
 
     def _failed(self, problem: str) -> AssertionError:
         steps = "".join(f"\n  {step}" for step in self.history[-SHOWN_CALLS:])
@@ -265,3 +253,9 @@ def _reorder_sets(values: Any) -> None:
             value.update(padding)
             for item in padding:
                 value.discard(item)
+
+
+def _comparable(value: object) -> object:
+    if isinstance(value, Failure | Reply):
+        return type(value.error).__name__ if isinstance(value, Failure) else value.value
+    return Frozen(value).digest()

@@ -20,12 +20,14 @@ class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
         is_coming: Whether the node is still reading its state, or has not applied the entry yet.
         has_passed: Whether the node has applied later entries, and so can no longer read that
             state.
+        parts: The digest of each attribute of a replicated class.
     """
 
     program: str = ""
     digest: str = ""
     is_coming: bool = False
     has_passed: bool = False
+    parts: dict[str, str] = {}
 
 
 class Comparison(msgspec.Struct, frozen=True):

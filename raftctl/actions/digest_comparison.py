@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, hashes_own_snapshot
+from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, differing_parts, hashes_own_snapshot, in_parts
 from raftctl.advice import Advice, Command, EngineCommand, Hint, Labelled
 from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
@@ -25,7 +25,7 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import node_list
+from raftctl.text import node_list, printable
 
 MARK_WAIT_S: Final = 30.0
 """How long to wait for the marker entry to be committed."""
@@ -85,6 +85,13 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     def differing(self) -> list[int]:
         """The nodes whose digest differs from that of most nodes that run the same program. In a tie, all differ."""
         return outvoted({node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)})
+
+    @property
+    def attributes(self) -> list[str]:
+        """The attributes of a replicated class that differ between nodes with the same program."""
+        replies = [reply for reply in self.answers.values() if isinstance(reply, DigestReply)]
+        groups = [[other.parts for other in replies if other.program == reply.program] for reply in replies]
+        return sorted({name for group in groups for name in differing_parts(group)})
 
     @property
     def is_tied(self) -> bool:
@@ -262,6 +269,7 @@ def comparison_data(verdict: Comparison) -> dict[str, Any]:
         "digest": None if verdict.is_tied else verdict.common,
         "marked": verdict.marked,
         "differing": verdict.differing,
+        "attributes": verdict.attributes,
         "not_comparable": verdict.not_comparable,
         "damaged": list(verdict.damaged),
         "nodes": [_row(node, reply) for node, reply in sorted(verdict.answers.items())],
@@ -308,7 +316,7 @@ def view_of(verdict: Comparison) -> list[Part]:
 
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
-    place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}"
+    place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}{printable(in_parts(verdict.attributes))}"
     if verdict.is_tied:
         return f"NOT EQUAL at {place}: no majority of the nodes has the same data", Tone.BAD
     if verdict.differing:

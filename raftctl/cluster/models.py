@@ -216,6 +216,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     boot_count: int = 0
     engine_starts: int = 0
     version: str = ""
+    application: str = ""
     advertised: Address = Address()
     bootstrap_state: str = "started"
     state: str = ""
@@ -412,6 +413,7 @@ class DigestReply(msgspec.Struct, frozen=True):
     digest: str
     algorithm: str = "sha256"
     program: str = ""
+    parts: dict[str, str] = {}
 
     def is_comparable(self, other: DigestReply) -> bool:
         """Return whether different digests would mean different data, and not merely different programs."""

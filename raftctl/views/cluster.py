@@ -53,6 +53,10 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     if not (wide or observed.is_etcd) and (len({*hosts}) > 1 or not all(map(is_loopback, hosts))):
         columns.append(Column("HOST", spare=2))
         rows = [[*row[:-1], host, row[-1]] for row, host in zip(rows, hosts, strict=True)]
+    versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
+    if any(versions):
+        columns.append(Column("APPLICATION", spare=0 if len({*versions} - {""}) > 1 else 8))
+        rows = [[*row[:-1], version or "-", row[-1]] for row, version in zip(rows, versions, strict=True)]
     return Table([*columns, Column("NOTE", below=True)], rows)
 
 

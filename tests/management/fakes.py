@@ -234,6 +234,7 @@ class FakeNode:
     cluster_id = "c" * 32
     has_store = True
     application = None
+    application_version = ""
     program = "raft_engine.kv/1"
     comparison = None
     node_id = NodeId(1)

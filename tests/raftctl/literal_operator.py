@@ -192,6 +192,11 @@ class Operator:
         self.world.new_version = doctor.__version__
         return False
 
+    def deploy(self, _node: int, _found: re.Match[str]) -> bool:
+        for status in self.world.nodes.values():
+            status["application"] = "v1"
+        return True
+
     def name_members(self, _node: int, _found: re.Match[str]) -> bool:
         rows = self.raftctl("nodes -o json", *self.world.options).data["nodes"]
         self.world.options = [word for row in rows if row["role"] != "-" for word in ("-e", row["management"])]
@@ -275,6 +280,7 @@ BY_HAND = {
     "^use https": Operator.use_https,
     "otherwise use version": Operator.take_other_raftctl,
     "renew it with the tool that did": Operator.have_it_renewed,
+    "^deploy one version": Operator.deploy,
     "^install one version": Operator.install,
     "^pass the addresses of the current members": Operator.name_members,
     "^raftctl backup save": Operator.save_backup,

@@ -306,6 +306,7 @@ CASES = {
     },
     "versions": {
         "an older node": older_node,
+        "a deploy": lambda w: [status.update(application=f"v{node % 2}") for node, status in w.nodes.items()],
         "an older raftctl": lambda w: [status.update(version="99.0") for status in w.nodes.values()],
     },
     "backup": {"none, though the context expects one": expects_backups},

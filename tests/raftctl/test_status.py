@@ -357,3 +357,11 @@ def test_a_wait_for_health_that_ends_in_vain_shows_the_last_poll_that_had_its_ti
     cluster.hooks.append(lambda _: clock.sleep(0.1))
     cluster.down[3] = REFUSED
     assert "node 3 does not answer" in raftctl("health --wait --timeout 2s", code=10).out
+
+
+def test_status_and_doctor_say_which_node_runs_which_application(cluster, raftctl):
+    assert "APPLICATION" not in raftctl("status").out
+    for node, status in cluster.nodes.items():
+        status["application"] = "after" if node == 2 else "before"
+    assert ["2"] == [line.split()[0] for line in raftctl("status").out.splitlines() if "after" in line]
+    assert "node 2 runs after" in raftctl("doctor -o json").out

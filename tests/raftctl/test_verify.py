@@ -218,3 +218,11 @@ def test_other_bytes_in_a_snapshot_advise_no_rebuild(cluster, raftctl):
     cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=3)
     out = raftctl("verify digest", code=14).out
     assert ("SuppliesDigest" in out, "rejoin-node" in out) == (True, False)
+
+
+def test_a_difference_names_the_attribute(cluster, raftctl):
+    for node, (program, orders, stock) in enumerate(["1aa", "1ba", "2cc"], start=1):
+        reply = at(101, orders * 64, program=program, parts={"orders": orders, "stock": stock})
+        cluster.answers("/v1/digest", reply, reply, method="GET", node=node)
+    assert ["orders"] == raftctl("verify digest -o json", code=14).data["attributes"]
+    assert "in orders" in raftctl("verify digest", code=14).out

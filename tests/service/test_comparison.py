@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 
+import httpx
 import pytest
 
 from raft_engine import ConfigError, Refused, SuppliesDigest
@@ -11,6 +13,7 @@ from raft_engine.api.exactly_once import ExactlyOnce
 from raft_engine.common.programs import hashes_own_snapshot
 from raft_engine.errors import Damaged
 from raft_engine.kv.digests import MARK_DATA
+from raft_engine.server import scrub
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.service.program import program_of
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
@@ -60,6 +63,24 @@ async def test_a_class_that_calls_random_raises_an_alarm_and_nobody_is_blamed(st
     await services.rafts[1].state_machine.draw()
     await until(lambda: alarms(services) == {number: ["state_differs"] for number in (1, 2, 3)})
     await services.rafts[1].state_machine.draw()
+
+
+async def test_a_requested_digest_begins_a_round_whose_finding_names_the_attribute(started, monkeypatch):
+    monkeypatch.setattr(scrub, "PAUSE_MIN_S", 3600)
+    services = await started(machine=Lottery)
+    lotteries = [raft.state_machine for raft in services.rafts.values()]
+    await until(lambda: all(len(one.raft_state.programs.of_members) == 3 for one in lotteries))
+    lotteries[2].ticket = 1.0
+    async with httpx.AsyncClient(timeout=DEADLINE_S, trust_env=False) as http, asyncio.timeout(DEADLINE_S):
+        assert lotteries[2]._raft_version() == (await http.get(services.url(3, "/v1/status"))).json()["application"]
+        while 3 not in alarms(services):  # an election may append an entry meanwhile
+            await http.get(services.url(3, "/v1/digest"))
+            await asyncio.sleep(1)
+    assert ", in ticket" in node_of(services.rafts[3]).alarms[0].detail
+
+
+def test_a_class_is_not_comparable_with_the_same_class_on_0_4_0():
+    assert program_of(Lottery()) != Lottery().raft_program()
 
 
 async def restart_from_snapshot(services, note):

@@ -7,6 +7,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from msgspec import UNSET
+
 from raft_engine.common.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.management import schema
@@ -87,7 +89,11 @@ async def digest(call: Call) -> Reply:
         raise _no_digest(
             asked.log_id.index, "newer requests replaced this digest before it was computed, or the engine was stopped"
         )
-    return json_reply(schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program))
+    if "at" not in call.query:
+        store.report_as_mark(asked)  # an idle cluster gets no mark, and its nodes must learn of a difference too
+    return json_reply(
+        schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
+    )
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

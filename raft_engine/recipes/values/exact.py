@@ -111,8 +111,6 @@ class Purpose(enum.Enum):
     """A snapshot or digest that version 3 of the recipes can read or compare."""
     SNAPSHOT = enum.auto()
     """Fields are marked, so that another version of their class can tell which fields hold data."""
-    DIGEST = enum.auto()
-    """Fields are sorted, as their order depends on the version that created an object."""
     CALL = enum.auto()
     """Arguments and results. Fields are marked, and plain data is encoded in one step."""
 
@@ -245,9 +243,7 @@ class Writer:
         if has_identity(cls) and self._is_repeated(value):
             return None
         fields, marks = {} if cls is dict or cls is list else fields_of(value), ""
-        if fields and self._purpose is Purpose.DIGEST:
-            fields = {name: fields[name] for name in sorted(fields)}
-        elif fields and self._purpose is not Purpose.VERSION_3:
+        if fields and self._purpose is not Purpose.VERSION_3:
             marks = marks_of(cls, fields)
         shape = self._shapes.get((cls, marks, *fields))
         if shape is None:

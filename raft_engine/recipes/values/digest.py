@@ -1,0 +1,153 @@
+"""The digests by which nodes compare the attributes of a replicated class.
+
+**Problem.** All nodes read their states at the same entry, and apply no entry meanwhile. Equal
+values must have equal digests, because a node that differs leaves service.
+
+**Why the simple answer fails.** The encoding of a snapshot takes seconds, during which no node would
+answer. It also records which places hold the same object, and a restore separates the state from the
+constants of a module.
+
+**Design.** `Frozen` only notes what each object refers to, which is many times faster. Another thread
+then hashes these notes, while commands change the objects again. The hash of an object covers the name
+of its class, and the hashes of its fields and parts (kinds.py). So a shared object is hashed once, and
+equals its copies. The order of a dict counts, because commands can observe it. The order of fields and
+sets does not.
+
+An object that leads to a cycle has no such hash. It is hashed to a depth of `CYCLE_DEPTH` such
+objects, and the digest covers the set of all these hashes.
+
+Any change to these digests needs another ending of the program's name (service/program.py).
+Source: Merkle trees; colour refinement (Weisfeiler and Leman).
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from hashlib import sha256
+from itertools import chain, islice
+from operator import length_hint
+from typing import Any, Final
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from raft_engine.common.pacer import Pacer
+from raft_engine.recipes.values.exact import frame_of
+from raft_engine.recipes.values.kinds import (
+    KINDS,
+    OBJECT,
+    SCALARS,
+    SLICE,
+    STRUCT,
+    SortedSet,
+    fields_of,
+    in_order,
+    kind_of,
+    layout_of,
+    sorted_in_slices,
+)
+
+CYCLE_DEPTH: Final = 3
+LONG: Final = 4096
+"""A string of this length is hashed alone, so that no slice of tokens is large."""
+_LEAVES: Final = SCALARS | {Decimal, UUID, date, time, datetime, timedelta, timezone, ZoneInfo}
+"""Immutable types whose parts are leaves too."""
+_GIVEN_FIELDS: Final = "__pydantic_fields_set__"
+"""Pydantic's note of the fields that were passed to the constructor, which depends on the version that created a model."""
+Contents = dict[str, Any] | tuple[Any, ...]
+"""The fields of a record, or the parts of any other object."""
+
+
+class Frozen:
+    """A value as it was when this object was created."""
+
+    def __init__(self, value: object) -> None:
+        self._root = [value]
+        self._contents: dict[int, Contents] = {}
+        """The contents of each object, by its address. They keep all objects alive."""
+        self._hashes: dict[int, bytes] = {}
+        self._pacer = Pacer()
+        contents, found = self._contents, list[Any]([self._root])
+        for item in found:
+            if (cls := type(item)) not in _LEAVES and (address := id(item)) not in contents:
+                copy = contents[address] = _copier(cls)(item)
+                found += copy.values() if type(copy) is dict else copy
+
+    def digest(self) -> str:
+        """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
+        cyclic = []
+        for item in self._inside_out():
+            if all(id(child) in self._hashes for child in self._children(item)):
+                self._hashes[id(item)] = self._hash(item)
+            else:
+                cyclic.append(item)
+        for _ in range(CYCLE_DEPTH):
+            self._hashes |= {id(item): self._hash(item) for item in cyclic}
+        return self._hash_all(chain([self._token(self._root)], in_order({self._hashes[id(item)] for item in cyclic}))).hex()
+
+    def _children(self, item: object) -> Iterator[Any]:
+        copy = self._contents[id(item)]
+        return (child for child in (copy.values() if type(copy) is dict else copy) if type(child) not in _LEAVES)
+
+    def _inside_out(self) -> Iterator[Any]:
+        """Yield each object once, after its children unless they lead back to it."""
+        stack, seen = [(self._root, self._children(self._root))], set[int]()
+        while stack:
+            child = next(stack[-1][1], None)
+            if child is None:
+                yield stack.pop()[0]
+            elif id(child) not in seen:
+                seen.add(id(child))
+                stack.append((child, self._children(child)))
+
+    def _hash(self, item: object) -> bytes:
+        copy = self._contents[id(item)]
+        tokens: Iterator[Any] = map(self._token, chain(*sorted(copy.items())) if type(copy) is dict else copy)
+        if isinstance(item, set | frozenset):
+            tokens = sorted_in_slices((frame_of([token]) for token in tokens), lambda _: None)
+        name = "set" if type(item) is SortedSet else type(item).__qualname__
+        return self._hash_all(chain([name], tokens))
+
+    def _token(self, item: object) -> object:
+        cls = type(item)
+        if cls in SCALARS:
+            return item if length_hint(item) < LONG else ["long", sha256(frame_of([item])).digest()]
+        return [cls.__name__, *map(self._token, KINDS[cls].parts(item))] if cls in _LEAVES else [self._hashes.get(id(item))]
+
+    def _hash_all(self, tokens: Iterator[Any]) -> bytes:
+        found = sha256()
+        while some := [*islice(tokens, SLICE)]:
+            found.update(frame_of(some))
+            self._pacer.pause()
+        return found.digest()
+
+
+@functools.lru_cache(maxsize=1024)
+def _copier(cls: type) -> Callable[[Any], Contents]:
+    """Return the quickest function that copies the contents of an instance. A class or function has
+    only its name, and any other object that no snapshot can hold has nothing.
+    """
+    kind, layout = kind_of(cls), layout_of(cls)
+    if kind is None:
+        return lambda item: (getattr(item, "__qualname__", None),)
+    if cls in (list, tuple, set, frozenset):
+        return tuple
+    if kind in (OBJECT, STRUCT):
+        return (lambda item: item.__dict__.copy()) if cls.__dictoffset__ and not any(layout or ()) else _fields
+    parts = frozenset if kind.parts is in_order else kind.parts  # a set is sorted later
+    return lambda item: (sorted(_fields(item).items()), *parts(item)) if layout else (*parts(item),)
+
+
+def _fields(item: object) -> dict[str, Any]:
+    fields = fields_of(item)
+    fields.pop(_GIVEN_FIELDS, None)
+    return fields
+
+
+def digest_lines(values: dict[str, Frozen], parts: dict[str, str]) -> Iterator[bytes]:
+    """Yield a line with the name and the digest of each value, and put the digests into `parts`."""
+    for name, value in values.items():
+        parts[name] = value.digest()
+        yield f"{name} {parts[name]}\n".encode()
