@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftctl.config.settings import Engine
 from raftctl.errors import CtlError
 from raftctl.session import CREDENTIALS_HINT, Session
 
@@ -22,15 +21,15 @@ def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> 
     """Ask each node whether the caller has a role. Each node has a tokens file of its own.
 
     A node that does not answer, or is too old to be asked, is skipped: it checks the role itself when the
-    change arrives. etcd has different roles, which the etcd client checks.
+    change arrives.
 
     Raises:
         CtlError: `forbidden` if a node denies the role.
     """
-    if session.settings.engine is Engine.ETCD or not nodes or session.deadline.is_over:
+    if not nodes or session.deadline.is_over:
         return
     try:
-        refusals = session.engine.lacks_role(nodes, role)
+        refusals = session.client.lacks_role(nodes, role)
     except CtlError:
         return  # the last poll was cut short, and does not know the nodes
     for node, error in refusals.items():

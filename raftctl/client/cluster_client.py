@@ -232,6 +232,9 @@ class HttpClusterClient:
     def append_entry(self, *, wait_s: float) -> None:
         self.barrier([], digest=False, expect=None, wait_s=wait_s)
 
+    def mark_for_digests(self, *, wait_s: float) -> int:
+        return self.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
+
     def stop_raft(self, node: int) -> models.ActionReply:
         return self._act(node, "/v1/node/stop-raft", {}, None, 0.0)
 

@@ -58,16 +58,25 @@ class ClusterClient(Protocol):
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
+    def mark_for_digests(self, *, wait_s: float) -> int | None:
+        """Return a fresh position for `digests`, or None if one call of `digests` finds a common position itself."""
+
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
-        """Return the digest or the error of each node. If `at` is None, each node uses its own present entry."""
+        """Return the digest or the error of each node. Replies with the same `index` can be compared.
+
+        If `at` is None, the digests are of the present data.
+        """
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:
-        """Return the settings of each node, or its error; nodes of version 0.2.0 report none.
+        """Return the settings of each node, or its error; nodes of version 0.2.0 have an error, and etcd has no entry.
 
         Args:
             tokens_tag: Only an admin may pass this tag. A node with different tokens then has the error
                 `precondition_failed`.
         """
+
+    def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
+        """Return the refusal of each node that says in advance that the caller lacks this role."""
 
     def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
         """Return the members that each node cannot reach. Nodes that do not report this are left out."""
@@ -81,11 +90,21 @@ class ClusterClient(Protocol):
         """Yield the events of a node after `last_id`, until the stream ends. Thread-safe."""
 
     def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> WriteReply:
-        """Write a value. A write that is repeated with the same `request_id` takes effect only once."""
+        """Write a value: with `create` only if the key is absent, with `revision` only if the key has that
+        revision, and otherwise in any case.
 
-    def kv_get(self, key: bytes, *, consistency: str) -> Value: ...
+        Only raft_engine recognises a repeated `request_id`. Code for both engines needs a condition to
+        repeat a write safely.
 
-    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply: ...
+        Raises:
+            CtlError: `precondition_failed` if the condition does not hold.
+        """
+
+    def kv_get(self, key: bytes, *, consistency: str) -> Value:
+        """Return a value, or raise `key_not_found`. The consistency `stale` needs no quorum."""
+
+    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply:
+        """Delete a key. `revision` is a condition, as for `kv_put`."""
 
     def close(self) -> None: ...
 

@@ -286,7 +286,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         is_recent = (
             target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= (leader.election_timeout_max_ms or 0) / 2
         )
-        return is_recent and not self.is_etcd and not self.stall(node_id)
+        return is_recent and not self.stall(node_id)
 
     def without(self, node_id: int) -> Observation:
         """Return the poll as if a node had not answered."""
@@ -320,6 +320,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def has_stalled_leader(self) -> bool:
         """Whether the leader answers no write, however many voters are up."""
         return self.leader is not None and bool(self.stall(self.leader.node_id))
+
+    def has_alarm(self, *codes: str) -> bool:
+        """Return whether any node reports one of these alarms."""
+        return any(status.has_alarm(*codes) for status in self.statuses)
 
     def leads(self, node_id: int) -> bool:
         return self.leader is not None and self.leader.node_id == node_id

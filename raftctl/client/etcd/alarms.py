@@ -18,7 +18,7 @@ from raftctl.cluster.node_hints import HintStep
 NUMBERS: Final[Mapping[int, str]] = {1: "nospace", 2: "corrupt"}
 _ABOUT: Final[Mapping[str, tuple[str, HintStep]]] = {
     "nospace": ("the quota is used up: the cluster refuses writes", HintStep("for the steps", Command("doctor").argv)),
-    "corrupt": ("its data differs from that of the other members", HintStep("", Command("verify digest").argv)),
+    "corrupt": ("etcd suspects its data, and refuses writes", HintStep("", Command("verify digest").argv)),
 }
 _OTHER: Final = ("etcd has raised this alarm", HintStep("etcdctl alarm list"))
 
@@ -51,5 +51,5 @@ def alarms_of(
                 detail = f"{name.lower()} of the removed member {member:x} is still raised, so writes are refused"
                 hint = HintStep("", Command("alarm clear").argv)
             elif code == "corrupt":
-                detail = "members have different data, and etcd cannot tell which is right"
+                detail = "etcd suspects that members have different data, and refuses writes"
             yield Alarm(code, detail, node, hint=hint.text or " ".join(hint.command), hint_steps=[hint])

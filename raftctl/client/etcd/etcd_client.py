@@ -7,6 +7,7 @@ row in `command_table.py`.
 from __future__ import annotations
 
 import functools
+import statistics
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Final
@@ -32,7 +33,7 @@ from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
 from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import poll
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, or_error
 from raftctl.text import counted, human_bytes, listed
 
 _POLL_S: Final = 1.0
@@ -112,10 +113,10 @@ class EtcdClient:
             message = f"node {leader.node_id} leads now, not node {expect.leader}"
             raise CtlError("leadership_lost", message, hint="run the command again")
         self._change("Maintenance/MoveLeader", encode({1: self._poller.members[to].id}), wait_s)
-        return ActionReply(
-            action="transfer_leader", node=leader.node_id, requested={"to": to}, changed=True, detail="the leader agreed",
-            term=leader.term,
-        )  # fmt: skip
+        return msgspec.structs.replace(_agreed("transfer_leader", leader), requested={"to": to}, detail="the leader agreed")
+
+    def mark_for_digests(self, *, wait_s: float) -> None:
+        """Mark nothing, because etcd can hash past revisions."""
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
@@ -123,24 +124,42 @@ class EtcdClient:
 
         For the revision of a compaction, etcd either has no hash, or has a hash that was cached before the
         compaction and is lost at a restart. So every second try asks for the present revision, 0.
+
+        A member that has skipped or repeated the last entries equals the others up to the lowest revision. So
+        members that rest at one log entry are compared as they are, whatever revision each has.
         """
 
         def ask(revision: int, node: int) -> DigestReply:
             reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
             return DigestReply(revision or header_of(reply).revision, hash_of(reply), "crc32c")
 
-        found: dict[int, DigestReply | CtlError] = {}
+        def positions() -> tuple[set[int], int]:
+            """Return the applied and committed indexes if all members report them, and the lowest revision."""
+            known = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
+            indexes = {index for one in known for index in (one.applied, one.committed) if len(known) == len(nodes)}
+            return indexes, min((one.header.revision for one in known), default=0)
+
+        asks_present = False
         for attempt in range(_TRIES_MAX):
-            known = [at] if at is not None else []
-            if at is None and attempt % 2 == 0:
-                known = [one.header.revision for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
-            found = _comparable(ask_each(functools.partial(ask, min(known, default=0)), nodes))
+            indexes, lowest = positions()
+            asks_present = at is None and (not asks_present if attempt else len(indexes) == 1)
+            replies = ask_each(functools.partial(ask, 0 if asks_present else at or lowest), nodes)
+            found = _comparable(replies, is_at_rest=len(indexes) == 1 and positions()[0] == indexes)
             if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
                 break
         return found
 
+    def hashes(self, observed: Observation, wait_s: float) -> tuple[dict[int, str], str]:
+        """Return the hash of each voter that answers, and why some of these hashes are missing."""
+        found = self.digests([*filter(observed.status, observed.membership.voters)], None, wait_s=wait_s)
+        errors = [f"node {node}: {one.message}" for node, one in found.items() if isinstance(one, CtlError)]
+        return {node: one.digest for node, one in found.items() if isinstance(one, DigestReply)}, "; ".join(errors)
+
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:  # noqa: ARG002
-        return dict.fromkeys(nodes, CtlError("not_supported", "etcd does not report its settings"))
+        return {}
+
+    def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:  # noqa: ARG002 (etcd checks each call)
+        return {}
 
     def metrics(self, node: int) -> Metrics | None:
         return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
@@ -180,11 +199,8 @@ class EtcdClient:
                 if now[kind] != before[kind]:
                     yield RawEvent("", kind, msgspec.json.encode(now[kind]))
             for code in sorted(alarms ^ raised):
-                fields = {
-                    "code": code,
-                    "detail": "etcd has raised it" if code in alarms else "it was cleared",
-                    "raised": code in alarms,
-                }
+                detail = "etcd has raised it" if code in alarms else "it was cleared"
+                fields = {"code": code, "detail": detail, "raised": code in alarms}
                 yield RawEvent("", "alarm", msgspec.json.encode(fields))
             before, raised = now, alarms
             time.sleep(_POLL_S)
@@ -207,10 +223,8 @@ class EtcdClient:
                     raise
             members = self.members()
         initial = initial_cluster_of(members, {added.id: name})
-        text = (
-            f"added {name} with the id {added.id:x}. Start it with an empty data directory and these options: "
-            + options_to_join(name, initial)
-        )
+        options = options_to_join(name, initial)
+        text = f"added {name} with the id {added.id:x}. Start it with an empty data directory and these options: {options}"
         return _done("add_learner", leader, text, effective={"id": f"{added.id:x}", "initial_cluster": initial})
 
     def add_urls(self, peer_urls: Sequence[str], *, as_learner: bool) -> None:
@@ -222,7 +236,7 @@ class EtcdClient:
         leader = self._leader_as_planned(expect)
         for node in sorted({*voters} & {*leader.membership.learners}):
             self._change("Cluster/MemberPromote", encode({1: self._poller.members[node].id}), wait_s)
-        return ActionReply(action="change_voters", node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
+        return _agreed("change_voters", leader)
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
         """Remove a member. If the member leads, transfer leadership first."""
@@ -230,7 +244,7 @@ class EtcdClient:
         self._leader_as_planned(expect)
         leader = self._away_from(node)
         self._change("Cluster/MemberRemove", request, wait_s)
-        return ActionReply(action="remove_member", node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
+        return _agreed("remove_member", leader)
 
     def members(self) -> tuple[Member, ...]:
         """Return the members that the present leader knows."""
@@ -275,36 +289,29 @@ class EtcdClient:
 
     # -- keys: the lock of runbooks ----------------------------------------------------------------
 
-    def kv_get(self, key: bytes, *, consistency: str) -> models.Value:  # noqa: ARG002 (always linearizable)
-        reply = decode(self._read("KV/Range", encode({1: key})))
-        found = [decode(item) for item in blobs(reply, 2)]
+    def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
+        if consistency == "stale" and (member := (self._seen or self.observe()).view) is not None:
+            reply = self._ask(member.node_id, "KV/Range", encode({1: key, 7: 1}))
+        else:
+            reply = self._read("KV/Range", encode({1: key}))
+        found = [decode(item) for item in blobs(decode(reply), 2)]
         if not found:
             raise CtlError("key_not_found", f"there is no key {key.decode('utf-8', 'replace')}")
         return models.Value(b"".join(blobs(found[0], 5)), number(found[0], 3))
 
-    def kv_put(
-        self,
-        key: bytes,
-        value: bytes,
-        *,
-        revision: int | None,
-        create: bool,  # noqa: ARG002 (without a revision it is always created)
-        request_id: str,  # noqa: ARG002 (the comparison makes a repetition harmless)
-    ) -> models.WriteReply:
-        put = encode({1: key, 2: value})
-        return self._if_unchanged(key, revision, encode({2: put}))
+    def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> models.WriteReply:  # noqa: ARG002 (etcd has no request ids)
+        return self._write(key, 0 if create else revision, encode({2: encode({1: key, 2: value})}))
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:  # noqa: ARG002 (as above)
-        return self._if_unchanged(key, revision, encode({3: encode({1: key})}))
+        return self._write(key, revision, encode({3: encode({1: key})}))
 
-    def _if_unchanged(self, key: bytes, revision: int | None, operation: bytes) -> models.WriteReply:
-        """Carry out `operation` only if the key has this revision. A `revision` of None means that the key
-        must not exist.
+    def _write(self, key: bytes, revision: int | None, operation: bytes) -> models.WriteReply:
+        """Carry out `operation` if the key has this revision. An absent key has the revision 0, and None is no condition.
 
         Raises:
             CtlError: `precondition_failed` if the key has changed.
         """
-        compare = encode({2: 1, 3: key}) if revision is None else encode({2: 2, 3: key, 6: revision})
+        compare = b"" if revision is None else encode({2: 2, 3: key, 6: revision})
         reply = self._change("KV/Txn", encode({1: compare, 2: operation}))
         if not number(decode(reply), 2):
             raise CtlError("precondition_failed", "the key was changed meanwhile")
@@ -334,6 +341,11 @@ class EtcdClient:
         """Return the number of keys and bytes by prefix, as one member has them. No quorum is needed."""
         return usage_of(functools.partial(self._ask, node, "KV/Range"), read_for_s)
 
+    def is_compacted(self, node: int, revision: int) -> bool:
+        """Return whether a member is known to have no history before this revision."""
+        reply = or_error(self._ask, node, "KV/Range", encode({1: b"\0", 4: max(1, revision - 1), 7: 1}))
+        return isinstance(reply, CtlError) and reply.code == "digest_not_available"
+
     def compact(self, upto: int) -> ActionReply:
         """Delete old revisions. After a lost reply the request is repeated, and etcd then says whether it was done.
 
@@ -348,8 +360,7 @@ class EtcdClient:
                 if "has been compacted" in error.message:
                     if is_again:
                         break
-                    reply = _done("compact", leader, f"the history before revision {upto} is deleted already")
-                    return msgspec.structs.replace(reply, changed=False)
+                    return _done("compact", leader, f"the history before revision {upto} is deleted already", changed=False)
                 if is_again and error.outcome_unknown:
                     raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
                 if not error.outcome_unknown:
@@ -380,11 +391,8 @@ class EtcdClient:
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
-            state = (
-                "does not answer now, so it may be rewriting its database or have crashed"
-                if self.is_silent(url)
-                else "answers"
-            )
+            silent = "does not answer now, so it may be rewriting its database or have crashed"
+            state = silent if self.is_silent(url) else "answers"
             hint = Advice(
                 "read the member's log",
                 "if its disk is full, free some space, delete member/snap/db.tmp* and restart the member",
@@ -412,9 +420,10 @@ class EtcdClient:
         """
         leader = self._leader()
         cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
-        self._change("Lease/LeaseGrant", encode({1: 1}))
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        return msgspec.structs.replace(_done("clear_alarms", leader, f"{what}; writes are accepted"), changed=cleared > 0)
+        if isinstance(error := or_error(self._change, "Lease/LeaseGrant", encode({1: 1})), CtlError):
+            raise CtlError(error.code, f"{what}, but a write failed: {error.message}", hint=error.hint)
+        return _done("clear_alarms", leader, f"{what}; writes are accepted", changed=cleared > 0)
 
     def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
         """Clear the alarms that `is_meant` selects, and return their number.
@@ -497,25 +506,27 @@ class EtcdClient:
         return self._poller.status_at(url, self._request_timeout_s)
 
 
-def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, DigestReply | CtlError]:
-    """Keep the hashes with the most frequent revision and compaction. Replace all other hashes with errors."""
-    places = {node: (one.index, one.digest.partition("-")[2]) for node, one in found.items() if isinstance(one, DigestReply)}
-    common = max(places.values(), key=list(places.values()).count, default=None)
-    return dict(found) | {
-        node: CtlError(
-            "digest_not_available",
-            f"its hash (revision {place[0]}, compacted at {place[1]}) cannot be compared with those of the other members",
-            hint="run the command again",
-        )
-        for node, place in places.items()
-        if place != common
-    }
+def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bool) -> dict[int, DigestReply | CtlError]:
+    """Keep the hashes with the most frequent revision and compaction. Replace the other hashes with errors.
+
+    If the members rested at one log entry, a hash of another revision is kept too, as it shows different data.
+    """
+    found, hashes = dict(replies), {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
+    places = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
+    for node, (revision, compacted) in places.items():
+        common = statistics.mode(places.values())
+        if is_at_rest and revision != common[0]:
+            found[node] = msgspec.structs.replace(hashes[node], index=common[0])
+        elif (revision, compacted) != common:
+            message = f"its hash (revision {revision}, compacted at {compacted}) cannot be compared with the other hashes"
+            found[node] = CtlError("digest_not_available", message, hint="run the command again")
+    return found
 
 
-def _done(
-    action: str, leader: NodeStatus, text: str, *, node: int | None = None, effective: dict[str, object] | None = None
-) -> ActionReply:
-    return ActionReply(
-        action=action, node=node or leader.node_id, changed=True, observed=True, detail=text, effective=effective or {},
-        leader=leader.node_id, term=leader.term,
-    )  # fmt: skip
+def _agreed(action: str, leader: NodeStatus) -> ActionReply:
+    """Return the reply to a change whose effect is still to be observed."""
+    return ActionReply(action=action, node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
+
+
+def _done(action: str, leader: NodeStatus, text: str, **fields: object) -> ActionReply:
+    return msgspec.structs.replace(_agreed(action, leader), observed=True, detail=text, leader=leader.node_id, **fields)

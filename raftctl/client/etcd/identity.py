@@ -3,7 +3,8 @@
 The id of a cluster is no proof of identity, because etcd derives the id from the initial members. An initial
 member that starts empty has the old id, and so has a cluster that etcdutl has restored. But in both cases the
 revision has gone back. So the highest revision is remembered too, and the earlier members are remembered
-until the cluster has that revision again.
+until the cluster has that revision again. A revision counts only once a majority of the voters has reached it,
+because a corrupt member may report any revision.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Final
 import msgspec
 
 from raftctl.advice import Advice, Command, Hint
+from raftctl.cluster.majority import majority
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 
 _REMEMBER_EVERY_S: Final = 10.0
@@ -58,7 +60,12 @@ class Identity:
         return self._known if self._known is not None and self._known.id == self.id else KnownCluster(self.id, "", {})
 
     def learn(
-        self, nodes: Mapping[str, int], peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool
+        self,
+        nodes: Mapping[str, int],
+        peers: Mapping[int, tuple[str, ...]],
+        revisions: Mapping[int, int],
+        *,
+        is_latest: bool,
     ) -> int:
         """Record a poll. Return the revision from which the cluster has gone back, or 0 if the cluster has
         not gone back.
@@ -66,12 +73,13 @@ class Identity:
         Args:
             nodes: The node number at each client URL.
             peers: The peer URLs of each voter.
-            revision: The highest revision of the members that answer.
+            revisions: The revision of each member that answers.
             is_latest: Whether a leader shows that there is no higher revision.
         """
         if not self.id:
             return 0
-        before = self.known
+        before, revision = self.known, max(revisions.values(), default=0)
+        reached = sorted(revisions.get(voter, 0) for voter in peers)[-majority(len(peers))] if peers else 0
         has_members = 2 * sum(urls in peers.values() for urls in before.peers.values()) > len(before.peers)
         if (is_latest and revision < before.revision) or (
             before.went_back and not (has_members and revision >= before.revision)
@@ -79,7 +87,7 @@ class Identity:
             known = msgspec.structs.replace(before, went_back=True)
         else:
             known = KnownCluster(
-                self.id, self._context or self.id, dict(nodes), "", dict(peers), max(revision, before.revision)
+                self.id, self._context or self.id, dict(nodes), "", dict(peers), max(reached, before.revision)
             )
         self.urls, self.is_in_use, self._known = tuple({**nodes, **known.nodes}), True, known
         is_due = time.monotonic() >= self._remember_at or known != msgspec.structs.replace(before, revision=known.revision)

@@ -142,10 +142,8 @@ class Poller:
         return self.identity.learn(
             {url: numbers[member.id] for member in members for url in member.client_urls},
             {numbers[member.id]: member.peer_urls for member in members if not member.is_learner},
-            max((status.header.revision for status in statuses), default=0),
-            is_latest=any(
-                status.leader == status.header.member and status.applied >= status.committed for status in statuses
-            ),
+            {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers},
+            is_latest=any(one.leader == one.header.member and one.applied >= one.committed for one in statuses),
         )
 
     @property
