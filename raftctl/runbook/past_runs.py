@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import datetime as dt
 import secrets
+import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,7 +20,7 @@ import msgspec
 from raftctl.client.interface import find_key
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.journal import RunFile, unfinished_runs
+from raftctl.runbook.journal import RunFile, read_runs, unfinished_runs
 from raftctl.runbook.lock import ClusterClock
 from raftctl.session import Session
 from raftctl.text import human_seconds, printable
@@ -62,14 +63,14 @@ def read_past_runs(session: Session, observed: Observation) -> list[PastRun]:
     Raises:
         CtlError: The cluster cannot answer.
     """
-    entries, _ = _read(session, "linearizable" if observed.quorum.reached and observed.leader is not None else "stale")
+    entries = _read(session, "linearizable" if observed.quorum.reached and observed.leader is not None else "stale")
     return [one for one in entries if one.cluster_id == observed.cluster_id]
 
 
 def visible_past_runs(session: Session, observed: Observation) -> list[PastRun]:
     """Return the entries, or an empty list if the cluster cannot answer. The rules of a plan report such a cluster."""
     try:
-        return [] if observed.is_etcd and not observed.quorum.reached else read_past_runs(session, observed)
+        return read_past_runs(session, observed)
     except CtlError:
         return []
 
@@ -91,7 +92,10 @@ def not_taken_over(runs: Sequence[RunFile], past: Sequence[PastRun]) -> list[Run
 
 
 def why_too_soon(session: Session, observed: Observation, node: int | None) -> str:
-    """Return why `doctor --fix` may not begin another rebuild of a node, or an empty string."""
+    """Return why `doctor --fix` may not begin another rebuild of a node, or an empty string.
+
+    A cluster that refuses writes cannot record an attempt that was rolled back, so this machine's journals count too.
+    """
     interval_s = session.flags.rebuild_interval_s
     try:
         attempts = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
@@ -100,6 +104,10 @@ def why_too_soon(session: Session, observed: Observation, node: int | None) -> s
     if attempts and ClusterClock(session.client).now() - attempts[-1].at < dt.timedelta(seconds=interval_s):
         within = human_seconds(interval_s)
         return f"node {node} needed a rebuild less than {within} ago, in {attempts[-1]}, so check its disk and memory first"
+    for run in read_runs():
+        is_undone = (run.began.cluster_id, run.began.node, run.outcome) == (observed.cluster_id, node, "undone")
+        if is_undone and run.progress.facts.get("is_attempt") and 0 <= time.time() - run.path.stat().st_mtime < interval_s:
+            return f"run {run.run_id} failed to rebuild node {node} less than {human_seconds(interval_s)} ago"
     return ""
 
 
@@ -111,20 +119,19 @@ def open_run(session: Session, observed: Observation) -> str | None:
 def remember(session: Session, entry: PastRun) -> None:
     """Add an entry, or replace the earlier entry of the same run. A failure is only a warning."""
     try:
-        entries, revision = _read(session, "linearizable")
+        entries = _read(session, "linearizable")
         value = msgspec.json.encode([*(one for one in entries if one.run != entry.run), entry][-_KEPT:])
-        session.client.kv_put(PAST_RUNS_KEY, value, revision=revision, create=False, request_id=secrets.token_hex(16))
+        session.client.kv_put(PAST_RUNS_KEY, value, revision=None, create=False, request_id=secrets.token_hex(16))
     except CtlError as error:
         session.output.warn(
             f"cannot record run {entry.run} in the cluster, so other machines may not see it: {error.message}"
         )
 
 
-def _read(session: Session, consistency: str) -> tuple[list[PastRun], int | None]:
-    """Return the entries, and the revision of their key. The etcd client overwrites a key only with its revision."""
+def _read(session: Session, consistency: str) -> list[PastRun]:
     if (found := find_key(session.client, PAST_RUNS_KEY, consistency)) is None:
-        return [], None
+        return []
     try:
-        return [one for one in msgspec.json.decode(found.value, type=list[PastRun]) if one.at.tzinfo], found.revision
+        return [one for one in msgspec.json.decode(found.value, type=list[PastRun]) if one.at.tzinfo]
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        return [], found.revision  # a value that cannot be decoded counts as no entries
+        return []  # a value that cannot be decoded counts as no entries

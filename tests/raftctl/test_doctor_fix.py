@@ -136,6 +136,13 @@ def failed_before(cluster, raftctl):
     cluster.damage(3)
 
 
+def failed_without_a_record(cluster, raftctl):
+    cluster.damage(3)
+    cluster.answers("/v1/node/wipe", problem(409, "storage_failed"))
+    raftctl(FIX, code=10)
+    del cluster.keys[PAST_RUNS_KEY]
+
+
 def rebuilt_before(cluster, raftctl):
     cluster.damage(3)
     raftctl("rejoin-node 3 --yes --confirm demo")
@@ -152,6 +159,7 @@ def by_a_person(cluster, raftctl):
     [
         (no_quorum, 11, "no quorum"),
         (failed_before, 10, "its disk"),
+        (failed_without_a_record, 10, "failed to rebuild"),
         (rebuilt_before, 10, "its disk"),
         (by_a_person, 10, "operator"),
     ],

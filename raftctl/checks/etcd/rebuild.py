@@ -30,8 +30,7 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
-    # etcd may blame the wrong member for corruption, so the rule `data-agrees` compares the hashes instead.
-    alarms = [one for status in observed.of_members for one in status.alarms if one.node != target and one.code != "corrupt"]
+    # No alarm refuses: the hashes decide on corruption, and a full database cannot be compacted until that is fixed.
     return [
         has_leader(observed),
         *removal_rules(observed, target),
@@ -44,9 +43,9 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         ),
         finding(
             "others-healthy",
-            not behind and not alarms,
-            f"lagging members: {listed(behind)}; alarms: {alarm_names(alarms)}",
-            f"the other members are at most {LAG_MAX} entries behind and have no alarm",
+            not behind,
+            f"lagging members: {listed(behind)}",
+            f"the other members are at most {LAG_MAX} entries behind",
             hint=see("doctor"),
         ),
         data_agrees(digests, "the other members have the same data"),

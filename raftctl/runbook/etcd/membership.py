@@ -22,6 +22,8 @@ from raftctl.errors import CtlError
 from raftctl.runbook.etcd.machine import EtcdState
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.goal import reach, retry_on_leader_change
+from raftctl.runbook.steps.leadership import hand_over
+from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
 from raftctl.session import Session
 from raftctl.text import counted
 
@@ -70,7 +72,7 @@ def rules_before_removal(
     others = [status.node_id for status in observed.of_members if status.node_id != node]
     digests = session.client.digests(others, None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
     check_allowed(digests)
-    return rebuild_rules(observed, node, digests, lock_holder)
+    return [*rebuild_rules(observed, node, digests, lock_holder), SOURCE_AGREES]
 
 
 def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
@@ -112,18 +114,22 @@ def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
 
 
 def remove_old(run: Run, state: ExchangeState) -> str:
-    """Remove the old member and clear its alarms. etcd would otherwise keep the alarms, and refuse writes.
+    """Remove the old member and clear all alarms. etcd would otherwise keep the alarms, and refuse writes.
 
-    The alarm `corrupt` may name any member or no member. It is cleared too, as the member with the different
-    data is gone.
+    The alarm `corrupt` may name any member or no member, and the member with the different data is gone. etcd
+    raises `nospace` again by itself.
     """
+    if node := number_of(run, state.is_old):
+        hand_over(run, node)
+        check_source(run, node)
     remove(run, state.is_old, state.old_id)
-    clear_alarms(run, lambda member, name: member == int(state.old_id, 16) or name == "corrupt")
+    clear_alarms(run, lambda _member, _name: True)
     return f"{state.old_id} is no longer a member"
 
 
 def add_new(run: Run, state: ExchangeState) -> str:
     """Add the new member's peer URLs. A URL can be added only once, so repeating the step adds nothing."""
+    check_source(run, run.runbook.node or 0)
     client = run.session.etcd
     reach(
         run,

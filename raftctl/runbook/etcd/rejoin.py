@@ -36,6 +36,7 @@ from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
+from raftctl.runbook.steps.source_check import check_source
 from raftctl.session import Session
 from raftctl.text import human_bytes, printable
 
@@ -164,6 +165,7 @@ class EtcdRejoin(Runbook):
                 name="wipe",
                 title=f"Empty the data directory of node {node}",
                 rules=self._to_wipe,
+                precheck=lambda run: check_source(run, node),
                 do=self._wipe,
                 driver=driver,
             ),
@@ -199,7 +201,8 @@ class EtcdRejoin(Runbook):
     def _prepare(self, run: Run) -> str:
         self._driver(run).try_typed()
         hand_over(run, self.node)
-        sources = run.client.observe(full_timeout_for=ALL_NODES).up_without(self.node)
+        check_source(run, self.node)
+        sources = [one for one in run.client.observe(full_timeout_for=ALL_NODES).up_without(self.node) if one in run.sources]
         if not sources:
             raise CtlError("refused", "no other voter is up to provide a snapshot", hint=see("status"))
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"

@@ -155,8 +155,8 @@ def _furthest_voter(observed: Observation, target: int) -> int:
     return max(voters, key=lambda status: index_of(status.applied)).node_id
 
 
-def digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
-    """Return the digest of each node at a marker entry. The nodes compute their digests in parallel.
+def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, DigestReply]:
+    """Return the digest of each node at a position of `mark_for_digests`. The nodes compute in parallel.
 
     Raises:
         CtlError: A node has no digest at that entry, or does not return the digest in time.
@@ -179,7 +179,7 @@ def digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]
         observed = run.client.observe(full_timeout_for=late)
         for node in late:
             status = observed.status(node)
-            is_behind = status is not None and index_of(status.applied) < index
+            is_behind = status is not None and index_of(status.applied) < (index or 0)
             if status is not None and is_behind and (status.is_damaged or not observed.has_caught_up(node, math.inf)):
                 raise CtlError("digest_not_available", f"node {node} does not reach entry {index}")
         first = next(iter(late.values()))

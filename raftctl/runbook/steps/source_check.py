@@ -7,7 +7,6 @@ So the leader needs a *witness*: another voter without known damage that has the
 that will be rebuilt may be that witness. A comparison counts only in the process that made it, and only for
 the nodes that agreed. So it is repeated after a resume, and under a leader that was not among those nodes.
 
-Only `_digests` is specific to raft_engine.
 Source: docs/rejoin.md.
 """
 
@@ -97,16 +96,18 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
     if len(intact) < 2 or not observed.quorum.reached:
         return source_agrees(0, {})
     source = leader_of(observed).node_id
-    return source_agrees(
-        source, _digests(run, observed, source, sorted({*intact} - {source}, key=lambda node: node == target))
-    )
+    return source_agrees(source, _digests(run, observed, source, sorted({*intact} - {source}), target))
 
 
-def _digests(run: Run, observed: Observation, source: int, witnesses: list[int]) -> dict[int, DigestReply]:
-    """Return digests at a new entry. All nodes compute at once, but no node is awaited once a majority agrees."""
-    index = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S).log_id.index
+def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
+    """Return digests at a new entry. All nodes compute at once, but no node is awaited once a majority agrees.
+
+    Without a marker, one call must ask all nodes. The target is then left out, so that it cannot block its own repair.
+    """
+    if (index := run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)) is None:
+        return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
     found: dict[int, DigestReply] = {}
-    for node in (source, *witnesses):
+    for node in (source, *sorted(witnesses, key=lambda node: node == target)):
         try:
             found |= digests_at(run, [node], index)
         except CtlError as error:
