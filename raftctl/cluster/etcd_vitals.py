@@ -72,8 +72,10 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
         metrics_error: Why a member has sent no metrics.
         peer_urls: The peer URL of each member that answers, by node.
         own_options: The options in this machine's static pod, if the context names its manifest.
-        differing: During the alarm `corrupt`, the one member whose hash differs from the hashes of all other
-            members.
+        hashes: The hash of each voter that was compared, by node.
+        hashes_error: Why voters that answer were not compared.
+        differing: The member whose hash differs from that of a majority, if there is exactly one.
+        is_compacted: During the alarm `nospace`, whether there is no history left to delete.
     """
 
     usage: list[PrefixUsage] = []
@@ -83,4 +85,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     metrics_error: str = ""
     peer_urls: dict[int, PeerUrl] = {}
     own_options: dict[str, str] = {}
+    hashes: dict[int, str] = {}
+    hashes_error: str = ""
     differing: int | None = None
+    is_compacted: bool = False

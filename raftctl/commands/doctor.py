@@ -205,7 +205,7 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
         if isinstance(one, NodeSettings) or one.status == HTTPStatus.NOT_FOUND:
             found[node] = one if isinstance(one, NodeSettings) else None
-        elif not observed.is_etcd:
+        else:
             session.output.warn(f"the tokens and settings of node {node} are unknown: {one.message}")
     return found
 
@@ -307,7 +307,6 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     lines: list[Part] = [
         prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
         "",
-        *(vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []),
     ]
     for one, following in itertools.zip_longest(report.found, report.found[1:]):
         where = f"node {one.node}: " if one.node is not None else ""
@@ -323,6 +322,7 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         lines += [f"{session.output.line('ok  ', Tone.GOOD)}  {title_of(rule)}" for rule in sound]
     if count or session.output.wide:
         lines.append("")
+    lines += vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []
     if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     found = counted(count, "finding") if count else "no problems"

@@ -138,9 +138,7 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
     node = command.arguments[0] if command.path == "rejoin-node" and not command.takes_over_run else None
     if not isinstance(node, int):
         return ""
-    driver = session.settings.node(node).driver
-    needs_driver = observed.is_etcd or not has_lost_vote(observed, node)
-    if needs_driver and (driver == "manual" or (observed.is_etcd and driver in {"http", "kubeadm"})):
+    if _needs_operator(session, observed, node):
         return f"the driver of node {node} cannot work without an operator"
     if not has_quorum_without(observed, node):
         return f"node {node} is not rebuilt, because the other voters are too few to accept writes meanwhile"
@@ -154,6 +152,19 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
         if hashes_own_snapshot(reply.program):
             return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
     return why_too_soon(session, observed, node)
+
+
+def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
+    """Return whether a person would have to act during the rebuild of a node."""
+    if not observed.is_etcd:
+        return session.settings.node(node).driver == "manual" and not has_lost_vote(observed, node)
+    from raftctl.runbook.etcd import driver, machine  # noqa: PLC0415 (it loads the runbooks)
+
+    try:
+        name = driver.member_driver(session, node, None, wipes=True)
+        return machine.locate(session, machine.EtcdState(), node, name, session.etcd.place_of(node)).asks
+    except CtlError:
+        return False  # the plan of the rebuild reports the same error
 
 
 def _carry_out(session: Session, fix: Fix) -> None:

@@ -77,7 +77,7 @@ def save_snapshot(
     """Save and verify an etcd snapshot, by default from a follower."""
     path = snapshot_path(file)
     observed = session.observe_with_leader()
-    chosen = source_of(observed, node).node_id
+    chosen = source_of(session, observed, node, may_differ=node is not None).node_id
     what, details = f"save a snapshot of node {chosen} to {printable(file)}", {"path": str(path)}
     plan = Plan(name="save_snapshot", what=what, cluster=observed.cluster, tier=Tier.MILD, node=chosen, details=details)
     if not approve(session, plan):

@@ -11,6 +11,7 @@ from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
 from raftctl.checks.limits import tolerates
 from raftctl.checks.runs import command_of, is_planned, run_line
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import Absence, NodeReport, Observation, Quorum
@@ -201,6 +202,8 @@ def condition(observed: Observation) -> str:
         return f"{who}, but ANSWERS NO WRITE; {up}"
     if doubt := observed.doubt_of_lost_quorum:
         return f"{up}, {quorum.needed} needed; {doubt}"
+    if quorum.reached and observed.has_alarm("nospace", "corrupt", LEFTOVER_ALARM):
+        return f"{who}, but AN ALARM STOPS WRITES; {up}"
     return f"{who}; {up}, {_tolerance(quorum)}"
 
 

@@ -52,6 +52,12 @@ def test_a_full_database_is_freed_automatically_only_without_a_compaction(in_use
     assert automatic(diagnoses(healthy(etcd=etcd, alarms=(Alarm(code="nospace", node=1),)))) == commands
 
 
+def test_a_full_database_without_history_is_defragmented_whatever_its_figures_say():
+    etcd = EtcdStatus(name="m1", revision=9, size_bytes=99, in_use_bytes=99, quota_bytes=100)
+    found = diagnoses(healthy(etcd=etcd, alarms=(Alarm(code="nospace", node=1),)), etcd=Vitals(is_compacted=True))
+    assert automatic(found[:1]) == ["raftctl defragment", "raftctl alarm clear"]
+
+
 def test_the_member_that_an_alarm_blames_is_not_rebuilt_automatically():
     assert automatic(diagnoses(healthy(alarms=(Alarm(code="corrupt", node=1),)))) == []
 

@@ -89,12 +89,12 @@ class SnapshotSaver(Saver):
             raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
 
     def _chosen(self, observed: Observation) -> int:
-        return source_of(observed, self._node).node_id
+        return source_of(self._session, observed, self._node).node_id
 
     def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:
         client = self._session.etcd
         observed, taken_at = client.observe(), now().strftime("%Y-%m-%dT%H:%M:%SZ")
-        source = source_of(observed, self._node)
+        source = source_of(self._session, observed, self._node)
         confirmed = client.confirmed_revision(source.node_id) if observed.leader is not None else None
         revision = confirmed or (source.etcd.revision if source.etcd is not None else 0)
         about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=bool(confirmed))

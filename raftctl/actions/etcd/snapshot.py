@@ -15,14 +15,17 @@ from typing import BinaryIO, Final
 
 from raft_engine.common.durable import sync_directory
 from raftctl.actions.backup_target import refuse_pipe
+from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
+from raftctl.advice import FILE, Advice, Command, see
+from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
 from raftctl.config.locking import inherit
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, os_errors_as, usage
-from raftctl.session import no_answer_error
+from raftctl.session import Session, no_answer_error
 from raftctl.text import printable
 
 _HASH_BYTES: Final = 32
@@ -48,13 +51,43 @@ def snapshot_path(file: str) -> Path:
     return path
 
 
-def source_of(observed: Observation, node: int | None) -> NodeStatus:
-    """Return the member that makes a snapshot: `node`, or the follower that is least behind."""
-    followers = [status for status in observed.of_members if not status.leads and status.state != State.LEARNER]
-    best = min(followers or observed.statuses, key=lambda one: -index_of(one.applied), default=None)
-    if best is None:
+def source_of(session: Session, observed: Observation, node: int | None, *, may_differ: bool = False) -> NodeStatus:
+    """Return the member that makes a snapshot: `node`, or the follower that is least behind.
+
+    Args:
+        may_differ: Whether a member that may be corrupt is accepted with a warning.
+
+    Raises:
+        CtlError: `digest_mismatch` if the member, or every member, may be corrupt.
+    """
+    if not observed.statuses:
         raise no_answer_error(observed)
-    return reachable_status(observed, node or best.node_id)
+    suspects = _suspects(session, observed, node) if is_in_doubt(observed) else set()
+
+    def rank(one: NodeStatus) -> tuple[int, ...]:
+        return one.node_id in suspects, one.state == State.LEARNER, one.leads, -index_of(one.applied)
+
+    source = reachable_status(observed, node or min(observed.statuses, key=rank).node_id)
+    if source.node_id in suspects:
+        message = f"node {source.node_id} may be corrupt, and no majority confirms its data"
+        if not may_differ:
+            hint = Advice(see("doctor"), "to save its data anyway", Command("snapshot save", FILE, node=source.node_id))
+            raise CtlError("digest_mismatch", message, hint=hint, unchanged=True)
+        session.output.warn(message)
+    return source
+
+
+def _suspects(session: Session, observed: Observation, wanted: int | None) -> set[int | None]:
+    """Return the members that may be corrupt. The alarm decides only if the hashes say nothing.
+
+    A missing hash alone does not refuse the `wanted` member, because a busy cluster may be in doubt by chance.
+    """
+    hashes, why = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
+    if (confirmed := agreeing(observed, hashes)) or len({*hashes.values()}) > 1:
+        excused = None if wanted in hashes or observed.has_alarm("corrupt") else wanted
+        return {status.node_id for status in observed.statuses if status.node_id not in {*confirmed, excused}}
+    session.output.warn(f"the data may be corrupt, and was not compared: {why or 'too few members answer'}")
+    return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
 
 
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:

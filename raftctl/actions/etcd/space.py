@@ -15,6 +15,7 @@ from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import EtcdStatus, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, usage
@@ -107,7 +108,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
         )
 
     # etcd counts space as unused only after further writes, which a full database refuses
-    is_full = any(alarm.code == "nospace" for status in observed.statuses for alarm in status.alarms)
+    is_full = observed.has_alarm("nospace")
     return [action(status) for status in chosen if threshold is None or is_full or threshold.is_met_by(status)]
 
 
@@ -118,6 +119,8 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         for status in observed.statuses
         if (etcd := _etcd(status)).quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes
     ]
+    # A compaction may have to wait for these alarms, and etcd raises `nospace` again by itself.
+    blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
     return Action(
         name="clear_alarms",
@@ -133,9 +136,9 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
             has_leader(observed),
             finding(
                 "space-free",
-                not full,
+                not full or blocks_compaction,
                 listed(full) if full else "every member has enough free quota",
-                f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use",
+                f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
                 hint=Advice(
                     Command("compact", upto=revision),
                     "then",
@@ -144,15 +147,15 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
                     "or restart the members with a larger --quota-backend-bytes",
                 ),
             ),
-            _has_equal_data(client, observed, is_doubted=any(code == "corrupt" for _node, code in alarms)),
+            _has_equal_data(client, observed),
         ],
         steps=[f"alarms: {alarm_names(alarm for status in observed.statuses for alarm in status.alarms)}"],
     )
 
 
-def _has_equal_data(client: EtcdClient, observed: Observation, *, is_doubted: bool) -> Finding:
+def _has_equal_data(client: EtcdClient, observed: Observation) -> Finding:
     threshold = "all members have the same data"
-    if not is_doubted:
+    if not observed.has_alarm("corrupt"):
         return finding("data-agrees", True, "there is no alarm of corruption", threshold, overridable=True)
     voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
     silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}

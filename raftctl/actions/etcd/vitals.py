@@ -1,10 +1,9 @@
-"""Asks etcd for what `doctor` reports: usage by prefix, metrics and certificates."""
+"""Asks etcd for what `doctor` reports: usage by prefix, hashes, metrics and certificates."""
 
 from __future__ import annotations
 
 import contextlib
 import math
-from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
@@ -12,7 +11,9 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
+from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import is_nearly_full
+from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.http_types import Tls
 from raftctl.client.listening import accepts_connections
@@ -20,14 +21,16 @@ from raftctl.client.parallel import ask_each, call_all
 from raftctl.client.tls import presented
 from raftctl.client.transport import NotSentError
 from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, PrefixUsage, Vitals
-from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import Observation
 from raftctl.config.manifest import read_manifest
 from raftctl.config.paths import config_path, path_of
 from raftctl.errors import CtlError
 from raftctl.session import Session
+from raftctl.text import human_bytes
 
 _OWN_OPTIONS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state")
+_HASHED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""A time limit would not bound the load, because a member finishes a hash that nobody waits for."""
 _READ_FOR_S: Final = 1.0
 """The time limit for reading values. The diagnosis must not add much load to a cluster that is in trouble."""
 
@@ -44,21 +47,27 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     found = ask_each(client.metrics, nodes)
     peers = {node: one.peer_urls[0] for node, one in client.listed_members().items() if node in nodes and one.peer_urls}
     is_open = ask_each(lambda node: accepts_connections(peers[node], session.settings.poll_timeout_s), [*peers])
+    is_thorough = not only_judged and (session.output.wide or session.flags.timeout is not None)
+    hashes, hashes_error = _hashes(session, observed, is_thorough=is_thorough)
+    differing = {*hashes} - {*confirmed} if (confirmed := agreeing(observed, hashes)) else set()
+    full = observed.view if observed.has_alarm("nospace") else None
     judged = Vitals(
         metrics={node: one for node, one in found.items() if isinstance(one, Metrics)},
         metrics_error=next((one.message for one in found.values() if isinstance(one, CtlError)), ""),
         certificates=_served_certificates(session, client, observed),
         peer_urls={node: PeerUrl(url, is_open[node] is True) for node, url in peers.items()},
         own_options=_own_options(session),
-        differing=_differing(client, observed),
+        hashes=hashes,
+        hashes_error=hashes_error,
+        differing=differing.pop() if len(differing) == 1 else None,
+        is_compacted=bool(full and full.etcd and client.is_compacted(full.node_id, full.etcd.revision)),
     )
     if only_judged:
         return judged
     usage: list[PrefixUsage] = []
     why = "no member answers"
     if source := min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads), default=None):
-        is_wanted = session.output.wide or session.flags.timeout is not None or is_nearly_full(source)
-        read_for_s = min(session.deadline.left_s / 2, math.inf if is_wanted else _READ_FOR_S)
+        read_for_s = min(session.deadline.left_s / 2, math.inf if is_thorough or is_nearly_full(source) else _READ_FOR_S)
         try:
             usage, why = client.usage(source.node_id, read_for_s), ""
         except CtlError as error:
@@ -67,16 +76,14 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     return msgspec.structs.replace(judged, usage=usage, usage_error=why, certificates=certificates)
 
 
-def _differing(client: EtcdClient, observed: Observation) -> int | None:
-    """Return the member to rebuild during the alarm `corrupt`, which may name the wrong member or none."""
-    if not any(alarm.code == "corrupt" for status in observed.statuses for alarm in status.alarms):
-        return None
-    voters = observed.membership.voters
-    found = client.digests([node for node in voters if observed.status(node)], None, wait_s=0.0)
-    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
-    counts = Counter(hashes.values())
-    is_one_apart = len(voters) > 2 and sorted(counts.values()) == [1, len(voters) - 1]
-    return next(node for node, digest in hashes.items() if counts[digest] == 1) if is_one_apart else None
+def _hashes(session: Session, observed: Observation, *, is_thorough: bool) -> tuple[dict[int, str], str]:
+    """Return `EtcdClient.hashes`. A large database is read only on request, or if its data is in doubt."""
+    sizes = [status.etcd.in_use_bytes for status in observed.of_members if status.etcd]
+    if len(sizes) < 2 and not is_in_doubt(observed):
+        return {}, ""
+    if max(sizes, default=0) > _HASHED_BYTES_MAX and not (is_thorough or is_in_doubt(observed)):
+        return {}, f"each member would have to read {human_bytes(max(sizes))}"
+    return session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX) / 2)
 
 
 def _own_options(session: Session) -> dict[str, str]:

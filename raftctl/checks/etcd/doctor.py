@@ -16,10 +16,11 @@ from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherComma
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
+from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
-from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import is_loopback
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list, printable
@@ -27,16 +28,13 @@ from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
 """Below this size, the reclaimed space is not worth the pause of a defragmentation."""
-_DIVERGED_REVISIONS: Final = 1000
-"""etcd reads the revision and the applied index of a status one after the other, so a busy member may seem to
-be a few revisions off.
-"""
 _DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p99_s", "commits", 0.025, 0.25))
 """Two limits for each 99th percentile, in seconds: what etcd's FAQ advises, and where etcd's alerting rules warn."""
 _LEADER_CHANGES_ALERT: Final = (4, 900.0)
 """The number of leader changes, and the period in seconds, at which etcd's alerting rules warn."""
 _LAST_DAY_S: Final = 86400.0
 _UPDATE: Final = "update to the latest patch release"
+_COMPARE: Final = Command("verify digest", timeout="10m")
 _Version = tuple[int, ...]
 _KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str, Hint], ...]] = (
     (
@@ -75,34 +73,42 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """Return how to shrink the databases. Every key keeps its latest value, so the latest revision is safe to name.
 
     A compaction deletes history that clients may need. So the fix is automatic only if it needs no
-    compaction.
+    compaction. etcd counts the space that a compaction frees only after further writes, so a full database
+    without history is defragmented whatever its figures say.
     """
+    if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
+        return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
     sizes = [status.etcd for status in facts.now.statuses if status.etcd is not None]
     known = facts.now.leader or next(iter(facts.now.statuses), None)
     compact = Command("compact", upto=(known.etcd.revision if known and known.etcd else 0) or Placeholder("REVISION"))
+    shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
+    if facts.etcd.is_compacted:
+        return Advice(shrink, "if that frees too little, delete keys, or raise --quota-backend-bytes")
     if is_full and all(0 < etcd.in_use_bytes <= QUOTA_SHARE_MAX * (etcd.quota_bytes or 0) for etcd in sizes):
-        shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
         return Advice(shrink, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
 
 
-def _to_rebuild(node: int | None) -> Advice:
-    """Return the fix for different data. `node` is the one member that differs from a majority, if that is known."""
-    if node is not None:
-        return Advice(Command("rejoin-node", node).automatic())
-    return Advice(
-        "to see which members differ",
-        Command("verify digest"),
-        "to rebuild one",
-        Command("rejoin-node", N),
-        Advice(IF_ALL_CORRUPT),
-    )
+def _to_agree(facts: DoctorInput) -> Advice:
+    """Return the fix for data that differs, or that etcd says differs."""
+    hashes = facts.etcd.hashes
+    if not (confirmed := agreeing(facts.now, hashes)):
+        start = "start the members that do not answer, so that a majority decides" if facts.now.down else ""
+        return Advice(start, "to see which members differ", _COMPARE, IF_ALL_CORRUPT)
+    if differing := sorted({*hashes} - {*confirmed}):
+        # A rebuild needs equal data on all other members.
+        rebuild, removals = Command("rejoin-node", differing[0]), [Command("member remove", node) for node in differing[1:]]
+        return Advice(*removals, rebuild if removals else rebuild.automatic())
+    if facts.now.down:
+        return Advice(f"the hashes of {node_list(confirmed)} are equal, so first start or remove the silent members")
+    return Advice(_COMPARE) if facts.etcd.hashes_error else Advice("all voters have equal hashes", Command("alarm clear"))
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is not None and not node.is_misplaced and not is_retired(facts.now, node):
             rebuild = Advice("if that directory is lost", Command("rejoin-node", node.node_id))
+            rebuild = Advice(rebuild, "if its machine is gone", Command("member remove", node.node_id))
             start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
             yield Diagnosis(
                 Severity.WARN if node.is_unknown else Severity.BAD,
@@ -133,6 +139,8 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
         wanted = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
         update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=wanted or URL)
         fix = Advice("register its real peer URL", update)
+        if status.node_id in facts.now.membership.learners:  # before 3.5.31 and 3.6.12, an update promotes a learner
+            fix = Advice(Command("member remove", status.node_id), "then add it again with its real peer URL")
         evidence = f"is registered with the peer URL {peer.url}"
         if wanted and peer.url not in wanted.split(","):
             evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
@@ -140,10 +148,8 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
         elif not peer.is_open:
             is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
             evidence += ", which no other machine can reach" if is_wrong else ", which accepts no connection from here"
-            severity, fix = (
-                (Severity.WARN, fix) if is_wrong else (Severity.INFO, fix.under("unless a firewall is the cause"))
-            )
-            yield Diagnosis(severity, printable(evidence), fix, node=status.node_id)
+            fix = fix if is_wrong else fix.under("unless a firewall is the cause")
+            yield Diagnosis(Severity.WARN if is_wrong else Severity.INFO, printable(evidence), fix, node=status.node_id)
 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -169,16 +175,12 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
-    for status in facts.now.statuses:
-        for alarm in status.alarms:
-            fixes = {
-                "nospace": _to_free_space(facts, is_full=True),
-                "corrupt": _to_rebuild(facts.etcd.differing),
-                LEFTOVER_ALARM: Advice(Command("alarm clear")),
-            }
-            fix = fixes.get(alarm.code, alarm.advice)
-            evidence = f"{alarm.code}: {alarm.detail}"
-            yield Diagnosis(Severity.BAD, evidence, fix, node=alarm.node)
+    fixes = {"nospace": _to_free_space(facts, is_full=True), "corrupt": _to_agree(facts)}
+    for alarm in (alarm for status in facts.now.statuses for alarm in status.alarms):
+        fix = fixes.get(alarm.code, alarm.advice)
+        if alarm.code == "corrupt" and alarm.node in facts.now.membership.learners:
+            fix = Advice("etcd cannot hash the data of a learner", Command("member remove", alarm.node))
+        yield Diagnosis(Severity.BAD, f"{alarm.code}: {alarm.detail}", fix, node=alarm.node)
 
 
 def is_nearly_full(status: NodeStatus) -> bool:
@@ -201,33 +203,15 @@ def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report members whose data differs: in both polls they have the same applied index, but different revisions."""
-    if not facts.has_two_polls:
-        return
-    leader = facts.now.leader or next(iter(facts.now.statuses), None)
-    apart = {}
-    for status in facts.now.statuses:
-        if leader is None or status.node_id == leader.node_id:
-            continue
-        before = [facts.before.status(node) for node in (status.node_id, leader.node_id)]
-        gaps = [_revisions_apart(*pair) for pair in (before, (status, leader))]
-        is_idle = all(
-            old is not None and old.applied == new.applied for old, new in zip(before, (status, leader), strict=True)
-        )
-        if min(gaps) > (0 if is_idle else _DIVERGED_REVISIONS):
-            apart[status.node_id] = (
-                f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry, so their data differs"
-            )
-    voters = facts.now.membership.voters
-    for node, evidence in apart.items():  # rejoin-node compares the hashes of the other members before it acts
-        odd = node if len(apart) == 1 else leader.node_id if leader and len(apart) == len(voters) - 1 else None
-        yield Diagnosis(Severity.BAD, evidence, _to_rebuild(odd if len(voters) > 2 else None), node=node)
-
-
-def _revisions_apart(one: NodeStatus | None, other: NodeStatus | None) -> int:
-    if one is None or other is None or one.etcd is None or other.etcd is None:
-        return 0
-    return abs(one.etcd.revision - other.etcd.revision) if index_of(one.applied) == index_of(other.applied) else 0
+    hashes = facts.etcd.hashes
+    if confirmed := agreeing(facts.now, hashes):
+        for node in sorted({*hashes} - {*confirmed}):
+            yield Diagnosis(Severity.BAD, f"its data differs from that of {node_list(confirmed)}", _to_agree(facts), node)
+    elif len({*hashes.values()}) > 1:
+        yield Diagnosis(Severity.BAD, "the hashes differ, and no majority is known to agree", _to_agree(facts))
+    if facts.etcd.hashes_error:
+        severity = Severity.WARN if is_in_doubt(facts.before) and is_in_doubt(facts.now) else Severity.INFO
+        yield Diagnosis(severity, f"the data was not compared: {facts.etcd.hashes_error}", Advice(_COMPARE))
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -260,16 +244,11 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         ends_at = seconds(one.not_after)
         if min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S) < time.time():
-            fix: Hint = (
-                f"replace its {'--peer-cert-file' if one.use == 'peer' else '--cert-file'} and key (etcd needs no restart)"
-            )
+            option = "--peer-cert-file" if one.use == "peer" else "--cert-file"
+            fix = Advice(f"replace its {option} and key (etcd needs no restart)")
             if one.issuer == "CN=etcd-ca":
-                fix = Advice(
-                    "on its machine",
-                    OtherCommand("kubeadm certs renew", f"etcd-{one.use}"),
-                    "then",
-                    OtherCommand("kubeadm certs check-expiration"),
-                )
+                renew = OtherCommand("kubeadm certs renew", f"etcd-{one.use}")
+                fix = Advice("on its machine", renew, "then", OtherCommand("kubeadm certs check-expiration"))
             yield expiring(f"the {one.use} certificate at {one.where}", ends_at, fix, one.node)
 
 
@@ -303,8 +282,7 @@ def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     membership = facts.now.membership
     for node in membership.learners:
         fix = Advice("once it has caught up", Command("member promote", node), "or", Command("member remove", node))
-        evidence = "is a learner, so it does not vote, and no other learner can be added"
-        yield Diagnosis(Severity.INFO, evidence, fix, node=node)
+        yield Diagnosis(Severity.INFO, "is a learner, so it does not vote", fix, node=node)
     places = Counter(address.raft for address in membership.nodes.values())
     for place in [place for place, count in places.items() if count > 1]:
         twice = [node for node, address in membership.nodes.items() if address.raft == place]

@@ -1,0 +1,26 @@
+"""Decides when the hashes of etcd's members are needed, and whose data they confirm.
+
+An alarm or a revision only raises a doubt: etcd's own check may blame the wrong member, and a status may
+have a revision and an applied index of different moments.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from raftctl.cluster.majority import majority
+from raftctl.cluster.models import index_of
+from raftctl.cluster.observation import Observation
+
+
+def is_in_doubt(observed: Observation) -> bool:
+    """Return whether the alarm `corrupt` is raised, or members report different revisions at one log entry."""
+    positions = {(index_of(one.applied), one.etcd.revision) for one in observed.statuses if one.etcd}
+    return observed.has_alarm("corrupt") or len(positions) > len({applied for applied, _revision in positions})
+
+
+def agreeing(observed: Observation, hashes: Mapping[int, str]) -> list[int]:
+    """Return the members with the hash that a majority of all voters has, if there is such a hash."""
+    counts = Counter(hashes.values())
+    return [node for node, digest in hashes.items() if counts[digest] >= majority(len(observed.membership.voters))]
