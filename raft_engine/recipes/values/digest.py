@@ -71,7 +71,8 @@ class Frozen:
         self._pacer = Pacer()
         contents, found = self._contents, list[Any]([self._root])
         for item in found:
-            if (cls := type(item)) not in _LEAVES and (address := id(item)) not in contents:
+            cls: type = type(item)
+            if cls not in _LEAVES and (address := id(item)) not in contents:
                 copy = contents[address] = _copier(cls)(item)
                 found += copy.values() if type(copy) is dict else copy
 
