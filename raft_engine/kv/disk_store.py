@@ -651,7 +651,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     @property
     def view_count(self) -> int:
-        return sum(view.is_open for view in tuple(self._views))
+        return sum(view.is_open for view in self._views)
 
     def _check_replaced(self, database: Database) -> None:
         """Check that a restored database has replaced this closed database.
@@ -779,7 +779,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._check_open()
         self._check_sound()
         view = DiskView(last_applied, self.known_damage, checks_structure=checks_structure)
-        self._views.add(view)
+        self._views = weakref.WeakSet([*self._views, view])  # a new set, because `view_count` takes no lock
         self._now.layers[0].views.append(weakref.ref(view))
         return view
 

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import Queue
@@ -619,3 +620,18 @@ def test_a_restore_is_paced(open_store, pauses):
     pauses.clear()
     open_store().restore(chunks, nth(3).log_id)
     assert len(pauses) == 3
+
+
+def test_views_can_be_counted_while_another_is_added(open_store, monkeypatch):
+    store = filled(open_store(), 3)
+    snapshots, items = [store.snapshot()], weakref.WeakSet.__iter__
+    intruders = [lambda: snapshots.append(store.snapshot())]
+
+    def interrupted(views):
+        for view in items(views):
+            if intruders and threading.current_thread() is threading.main_thread():
+                intruders.pop()()
+            yield view
+
+    monkeypatch.setattr(weakref.WeakSet, "__iter__", interrupted)
+    assert (1, 2) == (store.view_count, store.view_count)
