@@ -95,7 +95,10 @@ class Forwarder:
         while True:
             try:
                 seen = outline_of(self.raft)
-                if seen.leader in {None, self.raft.node_id}:
+                if seen.leader is None:  # submit nothing, so that a timeout leaves no doubt
+                    self.raft._check_running()  # noqa: SLF001 (not for applications)
+                    raise self.no_leader("no leader is known")
+                if seen.leader == self.raft.node_id:
                     attempt.is_sent = True
                     return await Raft.client_write(self.raft, data, timeout_s=None)
                 check_in_service(seen)  # the result would come from this node's state machine

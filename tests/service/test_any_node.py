@@ -11,7 +11,7 @@ import pytest
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from raft_engine.service import forwarder
 from raft_engine.types.metrics import RuntimeFlags
-from tests.service.services import Counter, Services
+from tests.service.services import NO_TICKS, Counter, Services
 from tests.steady_clock import real_clock
 
 pytestmark = pytest.mark.slow
@@ -109,3 +109,10 @@ async def test_exactly_once_lets_the_machine_inside_check_writes(started):
     with pytest.raises(Rejected):
         await session.write(b"five")
     assert 5 == (await session.write(b"5")).result
+
+
+async def test_a_write_that_times_out_while_no_leader_is_known_was_not_applied(started):
+    services = await started(2, config=NO_TICKS)
+    await services.stop(1)
+    with pytest.raises(ForwardToLeader):
+        await services.rafts[2].client_write(b"1", forward=True, timeout_s=0)
