@@ -17,8 +17,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
+import os
 import secrets
+import socket
+import sys
 import time
 from typing import Any, Final, Self, cast
 
@@ -30,12 +34,15 @@ from raft_engine.recipes.member import MemberClient
 from raft_engine.recipes.shared_state import LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.recipes.styles import Owner_co, Recipe, styled
 from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_ms
+from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
-_PROCESS: Final = PerProcess(lambda: secrets.token_hex(4))
+_PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
+
+logger = logging.getLogger("raft_engine.recipes")
 
 
 class LockLost(RaftError):
@@ -64,8 +71,10 @@ class Holder:
         """Whether the members support leases on places in the queue."""
 
     def now(self) -> float:
-        """Return the time on which `held_until` is counted. A class in memory has a clock of its own."""
-        return getattr(self._shared.raft_client, "lease_time", time.monotonic)()
+        """Return the time on which `held_until` is counted, which goes on while the machine is
+        suspended. A class in memory has a clock of its own.
+        """
+        return getattr(self._shared.raft_client, "lease_time", lambda: now_ms() / 1000)()
 
     @property
     def is_inherited(self) -> bool:
@@ -237,17 +246,25 @@ class SharedLock(Recipe[Owner_co]):
     a lost lock raises `LockLost`, unless the block has already raised another exception.
     """
 
+    _holder: Holder | None = None
+
     def __init__(self, shared: SharedState, name: str, ttl_s: float, wait_s: float | None = None) -> None:
         deadline_after(wait_s)
         self.name = name
         self._shared = shared
         self._ttl_ms = ttl_in_ms(ttl_s)
         self._wait_s = wait_s
-        self._holder: Holder | None = None
+        self._topic = object()
+        """Names the line of this object's users. Unlike `self`, it lets a forgotten lock be collected."""
         self._use: Place
         self._released: Signal
         self._interruption: _Interruption | None = None
         self._is_entered = False
+
+    def __del__(self) -> None:
+        """Report a forgotten lock. It stays held, because the work that it protects may go on."""
+        if not sys.is_finalizing() and self.is_held:
+            logger.warning("the lock %r was dropped without release(); it is held until revoke() or exit", self.name)
 
     @property
     def token(self) -> int:
@@ -306,7 +323,7 @@ class SharedLock(Recipe[Owner_co]):
         deadline = deadline_after(self._wait_s)
         holder = Holder(self._shared, self.name, self._ttl_ms)
         with contextlib.ExitStack() as on_failure:
-            use = on_failure.enter_context(Place(self, style))
+            use = on_failure.enter_context(Place(self._topic, style))
             if not (await use.until_first(deadline) and await holder.acquire(deadline)):
                 return False
             on_failure.pop_all()

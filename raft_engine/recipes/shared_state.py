@@ -96,7 +96,7 @@ class LockInfo(msgspec.Struct, frozen=True):
 
     Attributes:
         holder: The name of the holder; None if the lock is free or has expired. The part before the
-            dot stands for the holder's process.
+            dot stands for the holder's process, and begins with its host name and pid.
         token: The holder's fencing token, or 0.
         waiting: The names of the waiters, the next one first.
     """

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import os
 import random
+import socket
 
 import pytest
 
-from raft_engine import AsyncShared, LockLost, Shared
+from raft_engine import AsyncShared, LockLost, Shared, connect
 from raft_engine.api.call_style import AWAITED
 from raft_engine.recipes import LockInfo
 from raft_engine.recipes.locks import Holder
@@ -200,3 +203,21 @@ async def test_a_waiter_renews_its_place():
         waiting = asyncio.ensure_future(shared.lock("job", ttl_s=0.04).acquire())
         await renewed.wait()
         waiting.cancel()
+
+
+async def test_a_forgotten_lock_stays_held_and_is_reported(caplog):
+    shared = in_memory(AsyncShared)
+    async with shared.lock("returned", ttl_s=600):
+        assert await shared.lock("forgotten", ttl_s=600).acquire()
+    gc.collect()
+    assert ("'forgotten'" in caplog.text, "'returned'" in caplog.text) == (True, False)
+    holder = (await shared.lock("forgotten").inspect()).holder
+    assert holder.startswith(f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-")
+
+
+def test_a_holder_counts_the_time_for_which_its_machine_was_suspended(monkeypatch):
+    holder = Holder(connect(Shared, "http://127.0.0.1:9"), "job", 600_000)
+    holder.held_until = holder.now() + 600
+    assert holder.is_held
+    monkeypatch.setattr("raft_engine.recipes.locks.now_ms", lambda: holder.held_until * 1000 + 1)
+    assert not holder.is_held
