@@ -81,9 +81,11 @@ class ServiceRaft(Raft):
         self.use_for_state_machine(self._client)
         self._engines.switch(self._loop.watch)
 
-    def use_for_state_machine(self, client: object) -> None:
-        """Pass the client to a state machine that makes its own writes, such as `recipes.Replicated`."""
-        self._client = client
+    def use_for_state_machine(self, client: Any) -> None:
+        """Give `client`, the application's handle, the state machine of each engine. A state machine
+        that makes its own writes, such as `recipes.Replicated`, makes them through that handle.
+        """
+        self._client, client.state_machine = client, self.state_machine
         if isinstance(self.state_machine, ServedMachine):
             self.state_machine.opened(client)
 

@@ -29,6 +29,8 @@ class SyncRaft:
     def __init__(self, thread: EngineThread, raft: ServiceRaft) -> None:
         self.raft = raft
         """The engine's handle for asyncio."""
+        self.state_machine: Any
+        """The state machine of the current engine."""
         self._thread = thread
         self._process = os.getpid()
         self._is_over = False

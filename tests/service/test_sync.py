@@ -36,7 +36,7 @@ def test_it_is_written_and_read_without_asyncio(tmp_path):
     members = {1: f"127.0.0.1:{port}"}
     with open_raft(tmp_path / "1", node_id=1, members=members, state_machine=Counter, config=CONFIG) as raft:
         assert 5 == raft.write(b"5").result
-        assert 5 == raft.read(lambda counter: counter.value)
+        assert 5 == raft.read(lambda counter: counter.value) == raft.state_machine.value
         assert raft.is_leader
         assert raft.run(lambda engine: engine.trigger.snapshot()).observed
         with raft.run(lambda engine: engine.backup()) as backup:
