@@ -150,7 +150,8 @@ def begin_with_backup(
         raise WouldLose(
             f"this is the state of {found.state_machine}, not of {kind.name}; nothing was changed",
             path=name,
-            hint="restore it with the program that made it",
+            hint="restore it with the program that made it; if only the name or module of the class differs, "
+            f"set backup_kind = {found.state_machine!r} in the class",
         )
     check(found.membership.membership)
     ends = [found.last_log_id, _last_entry(site.directory)]
