@@ -130,6 +130,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
     "unknown_call": Row(422, "No member's replicated class accepts this call; nothing was changed"),
     "not_yet_supported": Row(409, "A member could not carry out this call exactly; nothing was changed"),
+    "still_running": Row(503, "The query is still running", None, "send the same request to this node again"),
     "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
     # invalid requests
     "malformed": Row(400, "The request cannot be understood"),

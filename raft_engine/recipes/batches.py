@@ -48,10 +48,16 @@ class _Caller(Generic[Call, Answer]):
 
 
 class Batches(Generic[Call, Answer]):
-    """The queues of a process, one for each destination."""
+    """The queues of a process, one for each destination.
 
-    def __init__(self, style: Style) -> None:
+    Args:
+        shared_errors: The errors of the transport, which concern every call of a request. Any other
+            exception, such as that of a signal handler, belongs to the sender alone.
+    """
+
+    def __init__(self, style: Style, shared_errors: tuple[type[Exception], ...] = ()) -> None:
         self._style = style
+        self._shared_errors = shared_errors
         self._guard = threading.Lock()
         self._queues: dict[Hashable, list[_Caller[Call, Answer]]] = {}
         """The queue of each destination. A destination is listed while a request to it is in
@@ -67,7 +73,7 @@ class Batches(Generic[Call, Answer]):
             send: Sends calls in one request, and returns an answer for each. It must have a time limit.
 
         Raises:
-            Exception: The error of `send`, which all calls of the batch share.
+            Exception: One of `shared_errors`, or any error of `send` if this caller was the sender.
             SenderInterruptedError: The call may have been carried out.
         """
         me: _Caller[Call, Answer] = _Caller(call, self._style)
@@ -119,7 +125,7 @@ class Batches(Generic[Call, Answer]):
             for caller, answer in zip(batch, await send([caller.call for caller in batch]), strict=True):
                 caller.answer = answer
             error = None
-        except Exception as failure:  # noqa: BLE001 (each caller raises it)
+        except self._shared_errors as failure:
             error = failure
         finally:
             for caller in batch:

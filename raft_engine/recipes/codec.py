@@ -71,7 +71,8 @@ class ExactCall(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         values: The arguments in the exact encoding, one for each of `parameters`.
-        now_ms: The wall clock of the member that wrote the entry.
+        now_ms: The wall clock of the member that wrote the entry. In a query, this is 0 or a random
+            ticket (see slow_queries.py).
         program: The id of that member's program, which the arguments are known to fit.
         wants_plain: Whether the caller reads only plain results.
         without: The attributes of that program which another member lacks.

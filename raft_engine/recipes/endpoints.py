@@ -254,6 +254,8 @@ class Endpoints:
     """Sends requests to the member that answered last. One object serves one process."""
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
+        import httpx
+
         self.last_failure = ""
         """Which member last failed to give a result, and how, without any claim about the outcome."""
         self._urls = urls
@@ -269,7 +271,7 @@ class Endpoints:
         """
         self._plain_until: dict[tuple[str, str], float] = {}
         self._alone_until: dict[str, float] = {}
-        self._batches: Batches[Mapping[str, Any], _Response | None] = Batches(style)
+        self._batches: Batches[Mapping[str, Any], _Response | None] = Batches(style, (httpx.RequestError, ssl.SSLError))
 
     def __len__(self) -> int:
         return len(self._urls)
@@ -285,6 +287,7 @@ class Endpoints:
         limit_s: float,
         watch_s: float = 0,
         plain: Callable[[], bytes] | None = None,
+        stay_until: float = 0,
     ) -> Reply:
         """Send a request to one member. After a failure, the next request goes to another member.
 
@@ -293,6 +296,8 @@ class Endpoints:
             watch_s: How much longer the member may hold back its reply.
             plain: Returns the `data` of the body in the plain form, for a cluster that needs that
                 form.
+            stay_until: Until this moment on `time.monotonic`, the same member is asked again while
+                it reports that the query is running.
 
         Raises:
             ForwardToLeader, Overloaded: The request was not carried out. Try again.
@@ -308,7 +313,10 @@ class Endpoints:
         try:
             response, limit_s = None, max(limit_s, 0.05)
             if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
-                response = await self._send(pools, url, path, body | {"version": PLAIN_VERSION + 1}, limit_s, watch_s)
+                exact = body | {"version": PLAIN_VERSION + 1}
+                response = await self._send(pools, url, path, exact, limit_s, watch_s)
+                while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
+                    response = await self._send(pools, url, path, exact, min(limit_s, left_s), watch_s)
                 if response.status == 400 and _problem(response).code == "malformed":
                     response, self._plain_until[url, path] = None, time.monotonic() + PLAIN_S
             if response is None:
@@ -445,7 +453,7 @@ def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
 
 def _problem(response: _Response) -> _Problem:
     try:
-        return msgspec.json.decode(response.content, type=_Problem)
+        return _Problem() if response.status == 200 else msgspec.json.decode(response.content, type=_Problem)
     except (msgspec.MsgspecError, RecursionError):
         return _Problem()
 

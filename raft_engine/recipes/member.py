@@ -20,7 +20,8 @@ from raft_engine.recipes import once
 from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
 from raft_engine.recipes.announcing import Announcer, members_of
 from raft_engine.recipes.calls import Failure, NoSuchCall, NotYetSupported, as_reply, decode_call, reply_to_command
-from raft_engine.recipes.codec import Codec, Request
+from raft_engine.recipes.codec import Codec, ExactCall, Request
+from raft_engine.recipes.slow_queries import SlowQueries
 from raft_engine.recipes.state import detached
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import LARGE_BYTES, InThread
@@ -178,6 +179,7 @@ class RemoteCalls:
     def __init__(self, machine: Machine, raft: ServiceRaft) -> None:
         self._machine = machine
         self._raft = raft
+        self._slow = SlowQueries(raft)
 
     async def command(self, data: bytes, timeout_s: float) -> Reply:
         deadline = AWAITED.now() + timeout_s
@@ -191,6 +193,10 @@ class RemoteCalls:
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
         with _as_problems():
+            has_ticket = isinstance(call := decoded(data), ExactCall) and call.now_ms
+            if has_ticket and _may_take_long(self._machine, data):
+                members = members_of(self._raft)
+                return await self._slow.reply(data, lambda: as_reply(self._machine.raft_outcome(data, members)), timeout_s)
             return await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s)
 
 

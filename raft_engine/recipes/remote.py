@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import importlib
+import secrets
 import time
 import types
 import warnings
@@ -29,7 +31,7 @@ from raft_engine.common.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
 from raft_engine.recipes.attributes import RESERVED, declared
 from raft_engine.recipes.calls import NotYetSupported
-from raft_engine.recipes.codec import Request
+from raft_engine.recipes.codec import ExactCall, Request, decode_any_call
 from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls
 from raft_engine.recipes.once import SessionWriter
 from raft_engine.recipes.replicated import Replicated
@@ -43,6 +45,10 @@ AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
+PATIENCE: Final = 0.9
+"""The part of its time limit for which a query stays with the member that runs it. Another member
+gets the rest, because the query may be stuck on one member only.
+"""
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 """The command that the session is sending for this task or thread. An attempt may need the
 command's plain form.
@@ -135,20 +141,24 @@ class RemoteClient:
         return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
-        watch_until = time.monotonic() + watch_s
+        watch_until, stay_until = time.monotonic() + watch_s, time.monotonic() + PATIENCE * timeout_s
+        data = request.data
+        if not request.method.is_built_in and isinstance(call := decode_any_call(data), ExactCall):
+            data = msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()  # the ticket of slow_queries.py
 
         async def send(query: bytes, limit_s: float) -> Reply:
             left_s = max(0.0, watch_until - time.monotonic())
             body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
             endpoints = self._process.get().endpoints
+            post = functools.partial(endpoints.post, "/v1/queries", body, limit_s, left_s, request.plain, stay_until)
             for _ in range(len(endpoints) - 1):  # one member is enough for a query, so try each
                 with contextlib.suppress(NotYetSupported):
-                    return await endpoints.post("/v1/queries", body, limit_s, left_s, plain=request.plain)
+                    return await post()
                 endpoints.move_on()
-            return await endpoints.post("/v1/queries", body, limit_s, left_s, plain=request.plain)
+            return await post()
 
         try:
-            return (await until_answered(send, request.data, timeout_s + watch_s, lambda: "", self.style))[0]
+            return (await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style))[0]
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
@@ -260,7 +270,7 @@ def connect(
         ca_file: The CA that signed the members' certificates. None uses the CAs of the system.
         cert_file: This client's certificate, if the members ask for one.
         key_file: The key of that certificate, unless the key is in `cert_file`.
-        timeout_s: How long a call is retried while no member answers.
+        timeout_s: How long a call may take, including its retries.
         insecure_allow_plaintext: Allow sending the token to other machines without encryption.
 
     Returns:

@@ -67,6 +67,8 @@ class Host(ABC):
         is_renewed: Whether each engine gets a state machine that holds no part of a failed batch.
         forwarded: Carries out the writes that other nodes forward. With None, such writes are
             refused.
+        application: Carries out the calls of processes that are not members. It is None unless the
+            state machine is a replicated class.
     """
 
     node: Node
@@ -74,18 +76,12 @@ class Host(ABC):
     program: str
     is_renewed = True
     forwarded: Submit | None = None
+    application: Application | None = None
 
     @property
     @abstractmethod
     def state_kind(self) -> StateKind:
         """The kind of backups with which the node can begin a cluster."""
-
-    @property
-    def application(self) -> Application | None:
-        """The replicated class for processes that are not members, or None if the state machine is
-        not a replicated class.
-        """
-        return None
 
     @abstractmethod
     def open_state_machine(self) -> StateMachine:

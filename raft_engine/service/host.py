@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
-from raft_engine.management.control import Application
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.server.node import Host
 from raft_engine.service.addresses import differing_addresses
@@ -81,15 +80,6 @@ class ApplicationHost(Host):
     def state_kind(self) -> StateKind:
         return state_kind_of((self._machine or self._maker.make()).inner)
 
-    @property
-    def application(self) -> Application | None:
-        machine = None if self._machine is None else self._machine.inner
-        return (
-            machine.raft_application(self._handle)
-            if self._handle is not None and isinstance(machine, ServedMachine)
-            else None
-        )
-
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""
         raft = self.node.raft
@@ -118,6 +108,7 @@ class ApplicationHost(Host):
         if self._announcing is not None:
             self._announcing.cancel()
         if isinstance(self._machine.inner, ServedMachine):
+            self.application = self._machine.inner.raft_application(handle)
             self._announcing = asyncio.create_task(self._machine.inner.announce(handle), name="raft-announce")
 
     def _new_handle(self, first: Raft) -> ServiceRaft:

@@ -19,7 +19,7 @@ class Member:
     """Answers each call with its negative, when the test lets it."""
 
     def __init__(self) -> None:
-        self.batches = Batches(AWAITED)
+        self.batches = Batches(AWAITED, (ConnectionError,))
         self.requests = []
         self.replies = asyncio.Semaphore(0)
 
@@ -106,13 +106,14 @@ async def test_a_request_that_hangs_does_not_hold_up_the_queue(member, monkeypat
     assert await member.answer(tasks) == [-1, -2, -3]
 
 
-async def test_the_threads_of_a_batch_learn_that_its_sender_was_interrupted(member):
-    shared, may_answer = Batches(BLOCKING), threading.Event()
+@pytest.mark.parametrize("interruption", [SystemExit, RuntimeError])
+async def test_the_threads_of_a_batch_learn_that_its_sender_was_interrupted(member, interruption):
+    shared, may_answer = Batches(BLOCKING, (ConnectionError,)), threading.Event()
 
     async def send(calls):
         member.requests.append(calls)
         if len(calls) > 1:
-            raise SystemExit
+            raise interruption
         may_answer.wait(60)
         return calls
 
@@ -122,7 +123,7 @@ async def test_the_threads_of_a_batch_learn_that_its_sender_was_interrupted(memb
             calls.append(pool.submit(BLOCKING.run, shared.exchange("member", number, send)))
             await until(lambda number=number: member.requests and len(shared._queues["member"]) == number)
         may_answer.set()
-    assert [type(call.exception()) for call in calls] == [type(None), SystemExit, SenderInterruptedError]
+    assert [type(call.exception()) for call in calls] == [type(None), interruption, SenderInterruptedError]
     assert shared._queues == {}
 
 

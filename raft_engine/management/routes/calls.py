@@ -104,7 +104,7 @@ _call: Final = partial(routes.add, query=("wait",), is_call=True)
     request=QueryRequest,
     body_bytes_max=BODY_BYTES_MAX,
     replies={200: CallReply},
-    codes=(*_ANY_CALL, "timed_out"),
+    codes=(*_ANY_CALL, "still_running", "timed_out"),
 )
 @_call(
     "POST /v1/commands",

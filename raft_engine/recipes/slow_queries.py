@@ -1,0 +1,63 @@
+"""Lets a client tell a slow query from a member that hangs.
+
+A client leaves a member that is silent for one attempt. If it also left a member that works on its
+query, the query would run on every member, and none of them would apply commands meanwhile.
+
+So a member answers each attempt in time. If the query has begun, the answer is `still_running`,
+and the client's next attempt waits for the same run. If the query still waits for its turn, it is
+dropped, and the client asks another member. A random ticket in the query keeps different calls
+from sharing a run, whose result could be too old for the later call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from raft_engine.management.problems import ProblemError
+from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.state_machine import InThread
+from raft_engine.types.reply import Reply
+
+KEPT_S: Final = 10.0
+"""How long the result of a slow query waits for the client's next attempt."""
+WAIT_S_MIN: Final = 0.1
+"""The time for a query whose attempt was used up by waiting for a quorum."""
+
+
+class SlowQueries:
+    """The queries on one engine that have outlasted an attempt."""
+
+    def __init__(self, raft: ServiceRaft) -> None:
+        self._raft = raft
+        self._runs: dict[bytes, asyncio.Task[Reply]] = {}
+
+    async def reply(self, data: bytes, query: Callable[[], Reply], timeout_s: float) -> Reply:
+        """Run `query` linearizably, or wait for the run that an attempt with the same `data` has begun.
+
+        Raises:
+            ProblemError: The query has not begun, or not ended, within `timeout_s`.
+            Refused: No quorum confirmed the read in time.
+        """
+        loop, begun = asyncio.get_running_loop(), threading.Event()
+        deadline = loop.time() + timeout_s
+
+        def begin(_machine: object) -> Reply:
+            begun.set()
+            return query()
+
+        if (run := self._runs.get(data)) is None:
+            await self._raft.forwarder.until_readable(timeout_s)
+            run = loop.create_task(self._raft.look(InThread(begin)))
+        await asyncio.wait([run], timeout=max(deadline - loop.time(), WAIT_S_MIN))
+        if run.done():
+            return run.result()
+        if begun.is_set():
+            self._runs[data] = run
+            run.add_done_callback(lambda _: loop.call_later(KEPT_S, self._runs.pop, data, None))
+        elif self._runs.get(data) is not run:
+            run.cancel()
+            raise ProblemError("timed_out", "the query has not begun, because the state machine is busy")
+        raise ProblemError("still_running", "the query has begun, and has no result yet")
