@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,7 +16,9 @@ from raft_engine.recipes.codec import Request
 from raft_engine.recipes.replaying import MissingAttribute
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.values.digest import Frozen
+from raft_engine.recipes.values.exact import Purpose, Reader, Writer
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
+from raft_engine.testing.hash_seeds import with_two_hash_seeds
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.types.reply import Reply
 
@@ -59,6 +62,10 @@ def check_replicated(
     finds the use of clocks, random numbers and the order of sets, queries that change the state,
     and values that a snapshot does not keep.
 
+    Two new processes with different hash seeds then repeat the commands, without the patches of
+    your test. If they cannot import `make`, as with a lambda or a class in a function or in
+    `__main__`, a warning is logged, and only the order of stored sets is checked.
+
     Args:
         make: The class, or a function that returns a new object of it.
         examples: The values to draw for parameters and fields of these names.
@@ -70,8 +77,10 @@ def check_replicated(
         AssertionError: The nodes differ. The message names the attribute and the last calls.
         TypeError: The class is refused, or a parameter needs `examples`.
     """
+    commands = []
     for run in range(runs):
         test = _Run({1: make, 2: make}, examples, f"{seed}/{run}")
+        commands.append(test.commands)
         for _ in range(calls):
             test.call(test.cluster.nodes[1], 1)
             if test.chance.random() < RESTART_CHANCE:
@@ -79,6 +88,25 @@ def check_replicated(
             test.compare(1, 2)
         test.restart(2, make, "node 2 restarts")
         test.compare(1, 2)
+    for (steps, one), (_, other) in with_two_hash_seeds(functools.partial(_replayed, make, commands)):
+        for name in one | other:
+            if one.get(name) != other.get(name):
+                test.history = steps
+                raise test.failed(f"{name} differs between two processes; iterate over sets with sorted(), and avoid hash()")
+
+
+def _replayed(make: Make, runs: list[list[tuple[str, bytes]]]) -> list[tuple[list[str], dict[str, object]]]:
+    """Return, for each command of `runs`, the last steps and what another process must agree on."""
+    found = []
+    for commands in runs:
+        test = _Run({1: make}, None, "")
+        for step, data in commands:
+            test.history.append(step)
+            test.cluster.clock.advance(1)
+            result = test.cluster.call(1, data)[1]
+            values = test.cluster.nodes[1].raft_state.values() | {"the result": result}
+            found.append((test.history[-SHOWN_CALLS:], {name: _comparable(value) for name, value in values.items()}))
+    return found
 
 
 def check_upgrade(
@@ -117,6 +145,8 @@ def check_upgrade(
         clients = [old()]
         test.work(clients, calls)
         for make, what in ((new, "is upgraded"), (old, "is rolled back"), (new, "is upgraded again")):
+            if what == "is rolled back":
+                test.upgrade_examples(clients[0])
             if what == "is upgraded again":
                 clients.append(new())
             for node in (1, 2, 3):
@@ -138,7 +168,23 @@ class _Run:
         self.cluster = MemoryCluster(makers)
         self.chance = random.Random(seed)  # noqa: S311
         self.history: list[str] = []
-        self._examples = examples or {}
+        self.commands: list[tuple[str, bytes]] = []
+        """The text and data of each command that was carried out."""
+        self._examples = self._new_examples = examples or {}
+
+    def upgrade_examples(self, old: Replicated) -> None:
+        """Read the examples as node 1 would read them from a snapshot of `old`, for clients of the new version."""
+        state = self.cluster.nodes[1].raft_state
+
+        def upgraded(value: object) -> object:
+            writer, reader = Writer(old.raft_state.names, Purpose.SNAPSHOT), Reader(state.names, renamed=state.renamed)
+            with contextlib.suppress(TypeError, ValueError, OverflowError):
+                writer.write(value)
+                read = next(reader.read(writer.finish()))
+                return value if reader.foreign else read
+            return value
+
+        self._new_examples = {name: [*map(upgraded, values)] for name, values in self._examples.items()}
 
     def work(self, clients: list[Replicated], calls: int) -> None:
         """Make random calls from any of `clients`. Calls of the first client must never be refused,
@@ -149,7 +195,7 @@ class _Run:
             self.call(client, self.chance.choice([*self.cluster.nodes]), may_wait=client is not clients[0])
 
     def call(self, client: Replicated, node: int, *, may_wait: bool = False) -> None:
-        request = self._request(client)
+        request = self._request(client, self._new_examples if may_wait else self._examples)
         if request is None:
             return
         self.cluster.clock.advance(1)
@@ -159,10 +205,11 @@ class _Run:
                 self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
                 return
             results = self.cluster.call(node, request.data)
+            self.commands.append((self.history[-1], request.data))
         except (NotYetSupported, Rejected, UnknownCall) as error:
             programs = {machine.raft_program() for machine in self.cluster.nodes.values()}
             if not (may_wait and isinstance(error, NotYetSupported) and programs != {client.raft_program()}):
-                raise self._failed(f"the call is refused: {error}") from error
+                raise self.failed(f"the call is refused: {error}") from error
             self.history.pop()
             return
         own = self.cluster.nodes[node].raft_program()
@@ -170,9 +217,9 @@ class _Run:
         for other in same:
             if _comparable(results[other]) != _comparable(results[node]):
                 one, two = (_shown(request, results[each]) for each in (node, other))
-                raise self._failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
+                raise self.failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
-    def _request(self, client: Replicated) -> Request | None:
+    def _request(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> Request | None:
         """Draw a call. Return None if the caller's own code refuses the arguments."""
         methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
         methods = sorted([method for method in methods if not method.is_built_in] or methods, key=lambda method: method.name)
@@ -183,10 +230,8 @@ class _Run:
         arguments, types = {}, method.types
         for name in wanted:
             try:
-                given = self._examples.get(name)
-                arguments[name] = (
-                    self.chance.choice(given) if given else draw(types.get(name, Any), self.chance, self._examples)
-                )
+                given = examples.get(name)
+                arguments[name] = self.chance.choice(given) if given else draw(types.get(name, Any), self.chance, examples)
             except CannotDraw:
                 raise TypeError(f"cannot draw {name} of {method.name}; pass examples={{{name!r}: [...]}}") from None
             except Exception:  # noqa: BLE001 (a validator of the application may raise anything)
@@ -215,7 +260,7 @@ class _Run:
         try:
             yield
         except Exception as error:
-            raise self._failed(f"{what}: {error}") from error
+            raise self.failed(f"{what}: {error}") from error
 
     def compare(self, first: int, *others: int) -> None:
         """Compare nodes that run the same version."""
@@ -224,11 +269,11 @@ class _Run:
             other = self.cluster.nodes[node].raft_state.values()
             for name in sorted(one.keys() | other.keys()):
                 if _comparable(one.get(name)) != _comparable(other.get(name)):
-                    raise self._failed(
+                    raise self.failed(
                         f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}"
                     )
 
-    def _failed(self, problem: str) -> AssertionError:
+    def failed(self, problem: str) -> AssertionError:
         steps = "".join(f"\n  {step}" for step in self.history[-SHOWN_CALLS:])
         return AssertionError(f"{self.cluster.nodes[1].raft_state.owner}: {problem}\nthe last steps:{steps}")
 

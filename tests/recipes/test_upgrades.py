@@ -242,3 +242,11 @@ def test_data_from_before_version_4_is_not_reset_to_a_first_value():
     cluster.restart(1, version(("= 1000", "= 1200")).Served, (node.index, [*node.machine.snapshot()]))
     assert cluster.nodes[1].raft_state.is_recorded
     assert (5, ["1A"]) == (cluster.nodes[1].price, [*cluster.nodes[1].by_seat])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", [FIELD, RENAME])
+def test_examples_may_be_objects_of_the_old_version(edit):
+    old = version()
+    examples = {"booking": [old.Booking(seat="a")], "method": [old.Method.CASH]}
+    check_upgrade(old.Served, version(edit).Served, examples=examples, runs=1)
