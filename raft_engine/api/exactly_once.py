@@ -123,6 +123,10 @@ class SessionTable:
         if client is not None and serial in client.results:
             client.results[serial] = result
 
+    def writes(self) -> list[tuple[int, int]]:
+        """Return the session and number of each write whose result a client may still request."""
+        return [(session, serial) for session, client in self._clients.items() for serial in client.results]
+
     def to_bytes(self) -> bytes:
         """Return the table as bytes.
 

@@ -60,6 +60,8 @@ PAUSE_S: Final = 0.5
 """The pause between two checks of the leases."""
 BUSY_PAUSE: Final = 100
 """The pause is at least this multiple of the CPU time of a check."""
+RESULTS_S: Final = 660.0
+"""The least time for which a result is kept. It exceeds the longest `timeout_s` of `connect`."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -130,6 +132,8 @@ class Announcer:
     def __init__(self, state: State, leases: Callable[[], Iterable[Lease]]) -> None:
         self._state = state
         self._leases = leases
+        self._old_writes: list[tuple[int, int]] = []
+        self._forgets_at = 0.0
         self._has_waited = False
 
     def _is_due(self, raft: ServiceRaft) -> bool:
@@ -175,6 +179,7 @@ class Announcer:
         """Check the leases and, on the leader, record their ages. Return the CPU time of the check."""
 
         def check(_machine: object) -> tuple[Any, float]:
+            self.forget_results()
             begun = time.thread_time()
             return state.leases.due_note(self._leases()), time.thread_time() - begun
 
@@ -186,6 +191,19 @@ class Announcer:
             state.wants_snapshot = False
             await raft.trigger.snapshot()
         return spent_s
+
+    def forget_results(self) -> None:
+        """Drop the results that no caller waits for any longer. Call this while no entry is applied.
+
+        Otherwise the last results of a client that has ended would stay in every snapshot. The
+        numbers of the writes stay, so no write is applied twice. Each node decides by its own
+        clock, because digests leave out the results from version 4 on.
+        """
+        state, now = self._state, self._state.leases.now()
+        if state.is_recorded and now >= self._forgets_at:
+            for session, serial in self._old_writes:
+                state.sessions.keep(session, serial, None)
+            self._old_writes, self._forgets_at = state.sessions.writes(), now + RESULTS_S
 
     async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Wait until this node knows the programs of the members, and the members know its program.

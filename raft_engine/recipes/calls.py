@@ -358,7 +358,7 @@ class Command(Method[P, R]):
             )
             return Failure(self.error_of(reply))
         if kept is None:
-            detail = f"{self.name} was carried out, but its result is lost, as it cannot be encoded"
+            detail = f"{self.name} was carried out, but its result is lost, as it cannot be encoded or is too old"
             return Failure(OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail)))
         return Reply(kept)
 

@@ -14,6 +14,7 @@ from raft_engine.recipes.calls import recipe_command
 from raft_engine.recipes.codec import Request
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.replicated import Replicated, command, query
+from raft_engine.recipes.state import TRACKED
 from raft_engine.recipes.values.plain import encode_in_order
 from raft_engine.recipes.waiting import Watch
 
@@ -151,7 +152,7 @@ class SharedState(Replicated):
                     yield claim[2], claim[3]
 
     def raft_time_noted(self) -> None:
-        """Remove the waiters whose lease is recorded as expired."""
+        """Remove the waiters whose lease is recorded as expired, and such locks if nobody waits for them."""
         recorded = self.raft_state.leases.recorded
         for name, places in [*recorded.waiters.items()]:
             over = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
@@ -159,6 +160,10 @@ class SharedState(Replicated):
                 del recorded.waiters[name]
             elif over:
                 self._raft_keep_waiters(name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in over])
+        if self.raft_state.version >= TRACKED and isinstance(self.locks, dict):
+            for name, held in [*self.locks.items()]:
+                if isinstance(held, LockState) and not held.waiting and recorded.ages.get(held.changed, 0) >= held.ttl_ms:
+                    self._pass_on(name, ())
 
     def may_take_long(self) -> bool:
         """Return False, because every command of `Shared` is short."""

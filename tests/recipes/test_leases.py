@@ -10,9 +10,10 @@ import socket
 
 import pytest
 
-from raft_engine import AsyncShared, LockLost, Shared, connect
+from raft_engine import AsyncShared, LockLost, OutcomeUnknown, Shared, connect
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes import LockInfo
+from raft_engine.api.exactly_once import OPEN, write_data
+from raft_engine.recipes import LockInfo, announcing
 from raft_engine.recipes.locks import Holder
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory
@@ -221,3 +222,30 @@ def test_a_holder_counts_the_time_for_which_its_machine_was_suspended(monkeypatc
     assert holder.is_held
     monkeypatch.setattr("raft_engine.recipes.locks.now_ms", lambda: holder.held_until * 1000 + 1)
     assert not holder.is_held
+
+
+@pytest.mark.parametrize(("version", "kept"), [(4, ["dead", "alive", "wanted"]), (5, ["alive", "wanted"])])
+def test_an_expired_lock_that_nobody_waits_for_leaves_the_state(monkeypatch, version, kept):
+    monkeypatch.setattr(announcing, "RECIPES_VERSION", version)
+    cluster = MemoryCluster({1: Shared, 2: Shared})
+    shared = cluster.client(Shared)
+    for name, ttl_ms in (("dead", 3000), ("alive", 3001), ("wanted", 3000)):
+        shared._lock_wait(name, "holder.1", ttl_ms, 0)
+    shared._lock_wait("dead", "dead.1", 3000, 0)
+    shared._lock_wait("wanted", "waiter.1", 60_000, 0)
+    pass_time(cluster, 3)
+    assert kept == [*cluster.nodes[2].locks]
+
+
+def test_an_old_result_is_forgotten_but_its_write_is_not(cluster):
+    jobs, node, item = cluster.client(Shared).queue("jobs"), cluster.nodes[1], "x" * 1000
+    jobs.put(item)
+    jobs.put("next")
+    take = write_data(cluster.call(1, OPEN)[1], 1, 1, Shared.encode("queue_take", {"name": "jobs"}, now_ms=0))
+    cluster.call(1, take)
+    for seconds, is_kept in ((0, True), (600, True), (60, False)):
+        cluster.clock.advance(seconds)
+        node.raft_announcer.forget_results()
+        assert is_kept == (item.encode() in b"".join(node.snapshot()))
+    assert b"".join(node.raft_content()) == b"".join(cluster.nodes[2].raft_content())
+    assert (OutcomeUnknown, "next") == (type(cluster.call(1, take)[1].error), jobs.take())
