@@ -38,6 +38,7 @@ from raft_engine.errors import WaitTimeout as WaitTimeout
 from raft_engine.recipes.calls import NotYetSupported as NotYetSupported
 from raft_engine.recipes.calls import command as command
 from raft_engine.recipes.calls import query as query
+from raft_engine.recipes.clock import reset_time as reset_time
 from raft_engine.recipes.deploying import prepare_deploy as prepare_deploy
 from raft_engine.recipes.leading import while_leading as while_leading
 from raft_engine.recipes.locks import LockBusy as LockBusy

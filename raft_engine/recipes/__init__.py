@@ -4,6 +4,7 @@ machines written as classes.
 
 import sys
 
+from raft_engine.recipes.clock import reset_time
 from raft_engine.recipes.deploying import prepare_deploy
 from raft_engine.recipes.leading import while_leading
 from raft_engine.recipes.locks import LockBusy, LockLost
@@ -25,6 +26,7 @@ __all__ = [
     "command",
     "prepare_deploy",
     "query",
+    "reset_time",
     "while_leading",
 ]
 

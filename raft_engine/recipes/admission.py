@@ -17,6 +17,7 @@ from raft_engine.common.wording import node_list
 from raft_engine.errors import Rejected
 from raft_engine.recipes.announcing import EXPECTATION, Expectation, entry_of
 from raft_engine.recipes.calls import OTHER_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
+from raft_engine.recipes.clock import RESET, TimeReset
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
 from raft_engine.recipes.program import EXPECTED, Program
 from raft_engine.recipes.state import CLUSTER, TRACKED, State
@@ -60,8 +61,10 @@ def decoded(data: bytes) -> Call | ExactCall:
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     state, call = codec.state, decoded(data)
-    if isinstance(call, ExactCall) and call.name == EXPECTATION:
-        return _expectation(state, call)
+    if isinstance(call, ExactCall) and call.name in (EXPECTATION, RESET.name):
+        if state.version < TRACKED:
+            raise NotYetSupported(f"{call.name.lstrip('-')} needs a later raft_engine on every member")
+        return _expectation(state, call) if call.name == EXPECTATION else entry_of(RESET.name, TimeReset(now_ms))
     if isinstance(call, ExactCall) and not state.is_recorded:
         raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
     if isinstance(call, Call):
@@ -79,8 +82,6 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
 
 def _expectation(state: State, call: ExactCall) -> bytes:
     """Return the entry for a call of `prepare_deploy`."""
-    if state.version < TRACKED:
-        raise NotYetSupported("prepare_deploy needs a later raft_engine on every member")
     data = Neutral(call, state).arguments.get("program")
     try:
         return entry_of(EXPECTATION, Expectation(None if data is None else msgspec.msgpack.decode(data, type=Program)))

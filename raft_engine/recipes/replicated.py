@@ -65,6 +65,7 @@ from raft_engine.recipes.calls import (
     origin_of,
     query,
 )
+from raft_engine.recipes.clock import RESET, TimeReset, not_ahead
 from raft_engine.recipes.codec import Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
@@ -91,6 +92,7 @@ _OWN_ENTRIES: Final[dict[str, type]] = {
     DEPLOYMENT: Deployment,
     EXPECTATION: Expectation,
     TIME_NOTE: TimeNote,
+    RESET.name: TimeReset,
 }
 T = TypeVar("T")
 
@@ -120,8 +122,8 @@ class Replicated(ServedMachine):
 
     Attributes:
         now_ms: The time of the current command, from the clock of the member that received the
-            call. It never goes back. Commands must not use any other clock. A query sees the time
-            of the latest command.
+            call. Only `reset_time` sets it back. Commands must not use any other clock. A query
+            sees the time of the latest command.
         index: The index of the current entry.
         raft_local: The names of attributes that belong to this process and are left out of
             snapshots.
@@ -280,6 +282,9 @@ class Replicated(ServedMachine):
 
     def raft_application(self, raft: Any) -> Application:
         return RemoteCalls(self, raft)
+
+    def raft_forwarded(self, data: bytes) -> bytes:
+        return not_ahead(data)
 
     def raft_leases(self) -> Iterable[Lease]:
         """Return the leases in the state, whose ages are recorded."""
@@ -468,13 +473,15 @@ class Replicated(ServedMachine):
         vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
         return failure_of(error)
 
-    def _raft_note(self, note: Report | Announcement | Expectation | TimeNote, index: int) -> None:
+    def _raft_note(self, note: Report | Announcement | Expectation | TimeNote | TimeReset, index: int) -> None:
         state = self.raft_state
         if isinstance(note, Announcement):
             state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
             state.record(note)
         elif isinstance(note, Expectation):
             state.programs = msgspec.structs.replace(state.programs, expected=note.program)
+        elif isinstance(note, TimeReset):
+            self.now_ms = min(self.now_ms, note.now_ms)
         elif isinstance(note, TimeNote):
             state.leases.apply(note, index, self.raft_leases())
             self.raft_time_noted()

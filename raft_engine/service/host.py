@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,6 +29,8 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 if TYPE_CHECKING:
     from raft_engine.management.app import ManagementApp
 
+AHEAD_S_MAX: Final = 60
+"""How far the time of a replicated class may be ahead of this node's clock without an alarm."""
 _EXCLUDING: Final = frozenset({"not_admitted", "not_added", "data_elsewhere"})
 """The alarms of a node that stays outside every cluster until an operator acts."""
 _HINTS: Final = {
@@ -82,10 +85,10 @@ class ApplicationHost(Host):
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""
-        raft = self.node.raft
+        raft, machine = self.node.raft, self._machine and self._machine.inner
         try:
             if raft is not None:
-                raft.submit_forwarded(data, done)
+                raft.submit_forwarded(machine.raft_forwarded(data) if isinstance(machine, ServedMachine) else data, done)
                 return
             done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
         except Rejected as error:
@@ -144,6 +147,11 @@ class ApplicationHost(Host):
         known = [Alarm(one.code, one.detail, _HINTS[one.code], one.node) if one.code in _HINTS else one for one in of_node]
         if self._handle is not None:
             known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
+        ahead_s = getattr(self.handle.state_machine, "now_ms", 0) / 1000 - time.time() if self.application else 0
+        if ahead_s > AHEAD_S_MAX:
+            detail = f"now_ms of the replicated class is more than {AHEAD_S_MAX} s ahead of this node's clock"
+            hint = "correct the members' clocks; if the alarm stays, call raft_engine.reset_time(app) from any client"
+            known.append(Alarm("time_ahead", detail, hint, self.node.node_id))
         return tuple(known)
 
     async def prepare_stop(self) -> None:

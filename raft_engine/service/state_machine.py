@@ -99,6 +99,10 @@ class ServedMachine:
         """Return the object that carries out the calls of other processes through the handle `raft`."""
 
     @abstractmethod
+    def raft_forwarded(self, data: bytes) -> bytes:
+        """Return the data to write for a write that another node has forwarded."""
+
+    @abstractmethod
     def raft_query(self, data: bytes) -> Reply:
         """Run an encoded query, inside `raft.read`.
 

@@ -1,0 +1,60 @@
+"""Keeps a wrong clock from stopping `now_ms`, which never goes back by itself.
+
+The leader corrects a time from a follower whose clock is ahead. It does not refuse the call,
+because its own clock may be the wrong one. If the leader's clock was ahead, the nodes raise the
+alarm `time_ahead`, and `reset_time` is the repair.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.api.exactly_once import split_data
+from raft_engine.recipes.calls import Command
+from raft_engine.recipes.codec import ExactCall, decode_any_call
+from raft_engine.recipes.state import TRACKED
+
+SKEW_MS_MAX: Final = 1000
+"""How far the time of a forwarded call may be ahead of the leader's clock."""
+RESET: Final[Command[..., None]] = Command(lambda _machine: None, recipes_since=TRACKED)
+RESET.name = "-reset_time"
+
+
+class TimeReset(msgspec.Struct, frozen=True):
+    """The arguments of the entry `-reset_time`, which exists from version 5 on."""
+
+    now_ms: int
+
+
+def not_ahead(data: bytes) -> bytes:
+    """Return the data of a forwarded write, with this node's time if the call's time is far ahead.
+
+    A plain call keeps its time, which the caller of `Replicated.encode` may have chosen.
+    """
+    numbered, now_ms = split_data(data), time.time_ns() // 1_000_000
+    encoded = data if numbered is None else numbered[3]
+    with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # `check` judges other data
+        if isinstance(call := decode_any_call(encoded), ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:
+            return data.removesuffix(encoded) + msgspec.structs.replace(call, now_ms=now_ms).encoded()
+    return data
+
+
+def reset_time(app: Any) -> Any:
+    """Set `now_ms` back to the present, after a wrong clock has moved it into the future.
+
+    Correct the members' clocks first. Times that commands have stored are not changed.
+
+    Args:
+        app: The object of a member, or one that `connect` has returned.
+
+    Returns:
+        None. With asyncio, await it.
+
+    Raises:
+        NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
+    """
+    return app.raft_send(RESET)
