@@ -448,7 +448,7 @@ class Replicated(ServedMachine):
             what.make_repeatable(typed)
         self.applying_thread = get_ident()
         try:
-            with state.tracker.command(aside):
+            with contextlib.nullcontext() if what.is_built_in and not aside else state.tracker.command(aside):
                 result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
