@@ -904,7 +904,7 @@ POINTS = (
         "runtime.apply_worker",
         "self._snapshots.new_point(applied, membership, held.size())",
         "self._snapshots.new_point(self._snapshots.newest().last_log_id, membership, held.size())",
-        "a follower never gets a file that fits its description",
+        "a follower rejects a sound file as damaged, and needs a full snapshot",
     ),
     bug(
         "database_is_not_synced_for_a_point",

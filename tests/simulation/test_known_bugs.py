@@ -22,6 +22,7 @@ QUICK = [
     "round_confirms_earlier_reads_only",
     "leader_ignores_later_terms",
     "new_segment_without_directory_sync",
+    "newer_state_is_sent_as_the_point",
 ]
 
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from raft_engine.errors import Damaged
 from raft_engine.kv.commands import Result
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
@@ -71,8 +70,10 @@ class FileStore(MemoryStore, SendsFile):
         return _HeldState(encode_file(self))
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
-        if decode_file(self._files.read_whole(path), path)[1] != last_log_id:
-            raise Damaged("it is the state after another entry", path=str(path))
+        _, found = decode_file(self._files.read_whole(path), path)
+        # No fault yields an intact file of another entry, so that is a bug of the sender. `Damaged` would hide
+        # the bug, because the leader answers a rejection with a full snapshot.
+        assert found == last_log_id, f"state machine safety: the state after {found} was sent as that after {last_log_id}"
         progress(1.0)
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
