@@ -125,7 +125,7 @@ LIMITS: Final = {
             "sessions of connected processes",
             f"{state.SESSIONS_MAX:,}",
             (
-                "The cluster drops the session that has been unused longest, and its process opens a new one. "
+                "The least recently used is dropped, and its process opens another. Results are kept for 11 to 22 minutes. "
                 "A call raises `OutcomeUnknown` only if the process was retrying it at that moment."
             ),
         ),

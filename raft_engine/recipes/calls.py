@@ -133,7 +133,8 @@ class Method(Generic[P, R]):
         if inspect.isgeneratorfunction(method):
             raise TypeError(f"{method.__qualname__} is a generator, so a call would do nothing; return a list instead")
         self.method = method
-        self.name = self.plain_name = method.__name__
+        self.name: str = method.__name__
+        self.plain_name = self.name
         """`name` is the name of the attribute. The plain form of a call uses the name of the function."""
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")

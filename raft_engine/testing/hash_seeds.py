@@ -19,8 +19,11 @@ import os, pickle, sys
 with open(os.dup(1), "wb") as output:
     os.dup2(2, 1)
     pickle.dump(pickle.load(sys.stdin.buffer)(), output)
+os._exit(0)
 """
-"""What the function prints goes to stderr, so that stdout has only the result."""
+"""What the function prints goes to stderr, so that stdout has only the result. The child does not
+wait for threads that an import has started.
+"""
 
 logger = logging.getLogger("raft_engine.recipes")
 

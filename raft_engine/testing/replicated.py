@@ -77,10 +77,8 @@ def check_replicated(
         AssertionError: The nodes differ. The message names the attribute and the last calls.
         TypeError: The class is refused, or a parameter needs `examples`.
     """
-    commands = []
-    for run in range(runs):
-        test = _Run({1: make, 2: make}, examples, f"{seed}/{run}")
-        commands.append(test.commands)
+    tests = [_Run({1: make, 2: make}, examples, f"{seed}/{run}") for run in range(runs)]
+    for test in tests:
         for _ in range(calls):
             test.call(test.cluster.nodes[1], 1)
             if test.chance.random() < RESTART_CHANCE:
@@ -88,11 +86,12 @@ def check_replicated(
             test.compare(1, 2)
         test.restart(2, make, "node 2 restarts")
         test.compare(1, 2)
-    for (steps, one), (_, other) in with_two_hash_seeds(functools.partial(_replayed, make, commands)):
+    for (steps, one), (_, other) in with_two_hash_seeds(
+        functools.partial(_replayed, make, [test.commands for test in tests])
+    ):
         for name in one | other:
             if one.get(name) != other.get(name):
-                test.history = steps
-                raise test.failed(f"{name} differs between two processes; iterate over sets with sorted(), and avoid hash()")
+                raise tests[0].failed(f"{name} differs between two processes; sort your sets, and avoid hash()", steps)
 
 
 def _replayed(make: Make, runs: list[list[tuple[str, bytes]]]) -> list[tuple[list[str], dict[str, object]]]:
@@ -273,8 +272,8 @@ class _Run:
                         f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}"
                     )
 
-    def failed(self, problem: str) -> AssertionError:
-        steps = "".join(f"\n  {step}" for step in self.history[-SHOWN_CALLS:])
+    def failed(self, problem: str, history: Sequence[str] = ()) -> AssertionError:
+        steps = "".join(f"\n  {step}" for step in (history or self.history)[-SHOWN_CALLS:])
         return AssertionError(f"{self.cluster.nodes[1].raft_state.owner}: {problem}\nthe last steps:{steps}")
 
 
