@@ -268,7 +268,7 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     running = {status.node_id: status.application for status in facts.now.of_members if status.application}
     if len({*running.values()}) > 1:
         each = listed([f"node {node} runs {version}" for node, version in sorted(running.items())])
-        hint = "deploy one version on all nodes, because the data of different versions is not compared"
+        hint = "deploy one version on all nodes, unless a deploy is in progress"
         yield Diagnosis(Severity.INFO, f"the nodes run different versions of the application: {each}", hint)
     found = sorted({status.version for status in facts.now.statuses if status.version})
     if len(found) > 1:
