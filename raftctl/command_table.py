@@ -116,7 +116,7 @@ class Entry(NamedTuple):
 
 _changing: Final = partial(Entry, changes=True)
 _NODE: Final = "Name, number or id of the member."
-_DRIVER: Final = "How to stop and start a member: kubeadm, command, local or manual. Default: from the context."
+_DRIVER: Final = "How to stop and start a member: ssh, kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
 _COMPACT: Final = Advice(
     "etcd purges its log itself; see its option --snapshot-count",
@@ -341,7 +341,7 @@ _OPERATE: Final = {
             options={
                 "file": "A snapshot file, or a copy of a member's database.",
                 "member": "Name of a member to restore; repeatable. If its address has changed, write NAME=PEER-URL,CLIENT-URL.",
-                "from_survivor": "If the quorum is lost, restore from the reachable voter with the newest data.", "driver": _DRIVER,
+                "from_survivor": "If the quorum is lost, restore from the reachable member with the newest data.", "driver": _DRIVER,
                 "etcdutl": "Path of etcdutl; default: the one on PATH.",
                 "bump_revision": "Number to add to the highest known revision; default: 1000000000.",
             },

@@ -5,7 +5,6 @@ Source: etcd's change logs of 3.4 to 3.6, and its guide to the upgrade to 3.6.
 
 from __future__ import annotations
 
-import re
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -18,6 +17,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
+from raftctl.checks.etcd.versions import version_of
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import NodeStatus
@@ -215,7 +215,7 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
-    found = {status.node_id: _version(status) for status in facts.now.statuses}
+    found = {status.node_id: version_of(status) for status in facts.now.statuses}
     for ranges, severity, what, fix in _KNOWN_FAULTS:
         if nodes := [node for node, version in found.items() if any(low <= version < high for low, high in ranges)]:
             yield Diagnosis(severity, f"{node_list(nodes, 'runs', 'run')} a version {what}", fix)
@@ -226,10 +226,6 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         versions = sorted({status.version for status in facts.now.statuses})
         evidence = f"the members run different versions: {listed(versions)}"
         yield Diagnosis(Severity.INFO, evidence, "finish the upgrade, one member after the other")
-
-
-def _version(status: NodeStatus) -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", status.version.partition("-")[0])[:3]))
 
 
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:

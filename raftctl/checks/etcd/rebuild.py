@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.revision import revision_kept
+from raftctl.checks.etcd.versions import adds_while_voter_is_down
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
@@ -18,29 +19,20 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.models import Alarm, DigestReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.text import counted, listed
+from raftctl.text import counted, listed, node_list
 
 Digests = Mapping[int, DigestReply | CtlError]
 
 
 def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_holder: LockHolder | None) -> list[Finding]:
     """Return the rules for rebuilding the member `target`. `digests` are the hashes of the other members."""
-    membership = observed.membership
-    places = [address.raft for address in membership.nodes.values()]
-    twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
     # No alarm refuses: the hashes decide on corruption, and a full database cannot be compacted until that is fixed.
     return [
         has_leader(observed),
         *removal_rules(observed, target),
-        finding(
-            "members-settled",
-            not membership.learners and not twice,
-            f"learners: {listed(membership.learners)}; duplicate peer URLs: {listed(twice)}",
-            "there is no learner, and no two members share a peer URL",
-            hint=Advice("to see what to promote or remove", Command("doctor")),
-        ),
+        *addition_rules(observed, target),
         finding(
             "others-healthy",
             not behind,
@@ -60,6 +52,30 @@ def removal_rules(observed: Observation, target: int) -> list[Finding]:
     wanted = f"at least {needed}, because etcd needs a quorum to remove a member"
     quorum = finding("quorum-without-target", len(up) >= needed, f"{counted(len(up), 'other voter')} up", wanted, hint=hint)
     return [quorum, revision_kept(observed)]
+
+
+def addition_rules(observed: Observation, target: int) -> list[Finding]:
+    """Return the rules that etcd will accept a successor, which must hold before `target` is removed."""
+    membership = observed.membership
+    places = [address.raft for address in membership.nodes.values()]
+    twice = sorted({place for place in places if places.count(place) > 1})
+    measured = f"learners: {listed(membership.learners)}; duplicate peer URLs: {listed(twice)}"
+    wanted = "there is no learner, and no two members share a peer URL"
+    hint = Advice("to see what to promote or remove", Command("doctor"))
+    settled = finding("members-settled", not membership.learners and not twice, measured, wanted, hint=hint)
+    return [settled, _can_add(observed, target)]
+
+
+def _can_add(observed: Observation, target: int) -> Finding:
+    """Return the rule that no absent voter prevents an addition. Any other member may lead by then, so all versions count."""
+    down = [node for node in observed.membership.voters if node != target and not observed.is_up(node)]
+    strict = [one.version for one in observed.of_members if one.node_id != target and not adds_while_voter_is_down(one)]
+    wanted = "every other voter is up, or etcd is at least 3.5.30 or 3.6.11"
+    if not (down and strict and observed.quorum.reached):  # without a quorum, other rules refuse and advise
+        return finding("can-add", True, "no absent voter prevents an addition", wanted)
+    measured = f"etcd {strict[0]} adds no member until {node_list(down, 'is', 'are')} back or removed"
+    hint = Advice(f"start {node_list(down)} first", "if that is impossible", Command("member remove", down[0]))
+    return finding("can-add", False, measured, wanted, hint=hint)
 
 
 def alarm_names(alarms: Iterable[Alarm]) -> str:

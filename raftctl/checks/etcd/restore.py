@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.checks.etcd.versions import version_of
 from raftctl.checks.findings import Finding, Verdict, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -14,9 +15,9 @@ from raftctl.text import listed, node_list
 
 
 def best_copy(observed: Observation) -> NodeStatus | None:
-    """Return the voter that has applied the most entries. Applied entries are committed. Learners send no snapshots."""
-    voters = [status for status in observed.of_members if status.state != State.LEARNER]
-    return max(voters, key=lambda status: index_of(status.applied), default=None)
+    """Return the member that has applied the most entries, which are committed. Learners send snapshots since etcd 3.5."""
+    senders = [status for status in observed.of_members if status.state != State.LEARNER or version_of(status) >= (3, 5)]
+    return max(senders, key=lambda status: (index_of(status.applied), status.state != State.LEARNER), default=None)
 
 
 def quorum_lost(observed: Observation) -> Finding:

@@ -251,6 +251,10 @@ class EtcdClient:
         self.observe()
         return members_of(self._read("Cluster/MemberList", encode({1: 1})))
 
+    def members_known_to(self, node: int) -> tuple[Member, ...]:
+        """Return the members that one voter lists, however far behind it is."""
+        return members_of(self._ask(node, "Cluster/MemberList"))
+
     def place_of(self, node: int) -> Place:
         """Return the name, the id and the URLs of a member as last listed.
 

@@ -9,12 +9,13 @@ import msgspec
 
 from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
 from raftctl.advice import Command, see
-from raftctl.checks.etcd.rebuild import rebuild_rules, removal_rules
+from raftctl.checks.etcd.rebuild import addition_rules, rebuild_rules, removal_rules
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.trigger_rules import check_member
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import initial_cluster_of
+from raftctl.client.parallel import ask_each
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.states import Role
@@ -25,7 +26,7 @@ from raftctl.runbook.steps.goal import reach, retry_on_leader_change
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
 from raftctl.session import Session
-from raftctl.text import counted
+from raftctl.text import counted, node_list
 
 _SETTLED_S: Final = 30.0
 """etcd refuses a new member for 5 s after another member has returned."""
@@ -55,6 +56,10 @@ class ExchangeState(EtcdState, kw_only=True):
     def is_new(self, member: Member) -> bool:
         return f"{member.id:x}" == self.new_id
 
+    def has_started(self, member: Member) -> bool:
+        """Return whether `member` is the new member, and has published its name."""
+        return self.is_new(member) and bool(member.name)
+
     def has_url(self, member: Member) -> bool:
         """Return whether `member` has one of the new member's peer URLs."""
         return not {self.peer_url, *self.peer_urls}.isdisjoint(member.peer_urls)
@@ -81,8 +86,10 @@ def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
 
 
 def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member], bool]) -> list[Finding]:
-    """Return the rules of a step that calls `remove`."""
-    return removal_rules(observed, node) if (node := number_of(run, is_meant)) else []
+    """Return the rules of a step that calls `remove`. If the successor is added later, etcd must accept it."""
+    if not (node := number_of(run, is_meant)):
+        return []
+    return [*removal_rules(observed, node), *([] if run.has_begun("add") else addition_rules(observed, node))]
 
 
 def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | None:
@@ -145,13 +152,30 @@ def add_new(run: Run, state: ExchangeState) -> str:
         message = f"{member.name} was started as {member.id:x} outside this run, and then this run emptied its directory"
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):
-        raise CtlError(
-            "needs_attention",
-            f"etcd gave the new member the old id {state.old_id}",
-            hint="remove that member, then resume the run",
-        )
+        message = f"etcd gave the new member the old id {state.old_id}"
+        raise CtlError("needs_attention", message, hint="remove that member, then resume the run")
     state.new_id, state.initial_cluster = f"{member.id:x}", initial_cluster_of(members.values(), {member.id: state.name})
     return f"its new id is {state.new_id}"
+
+
+def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
+    """Return when every voter that answers lists the new id, or when the new member has started.
+
+    An empty member takes its id from the list of the first peer that answers, even if that id has been removed.
+
+    Raises:
+        CtlError: `not_observed` if a voter still has an old list after the time limit.
+    """
+    again = run.poll(timeout_s, every_s=0.5)
+    while True:
+        observed = run.client.observe(full_timeout_for=ALL_NODES)
+        lists = ask_each(run.session.etcd.members_known_to, [*filter(observed.runs, observed.membership.voters)])
+        behind = [node for node, found in lists.items() if isinstance(found, CtlError) or not any(map(state.is_new, found))]
+        if not behind or number_of(run, state.has_started):
+            return
+        if not again():
+            message = f"{state.name} must not start yet, because {node_list(behind, 'does', 'do')} not list its new id"
+            raise CtlError("not_observed", message, hint=f"reconnect {node_list(behind)} with the other members")
 
 
 def catch_up(run: Run, state: ExchangeState, timeout_s: float) -> tuple[int, int | None]:

@@ -113,7 +113,7 @@ class EtcdRejoin(Runbook):
         return msgspec.structs.replace(progress, facts=facts_of(state))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
-        return {"members-settled"} if "add" in progress.begun else ()
+        return {"members-settled", "can-add"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node, how = self.node, "with its driver"
@@ -249,6 +249,7 @@ class EtcdRejoin(Runbook):
         driver, state = self._driver(run), self.state
         try:
             if not driver.answers(state.new_id):  # a resumed run may have started the member already
+                membership.await_listed(run, state, self.params.timeout_s)
                 self._make_ready(run)
                 driver.join(state.new_id)
         except CtlError as error:

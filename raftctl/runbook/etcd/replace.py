@@ -56,7 +56,8 @@ class EtcdReplace(Runbook):
         self.command = Command("replace-node", params.old, with_=params.new)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
-        return {"new-member", "members-settled", "others-healthy", "data-agrees"} if "add" in progress.begun else ()
+        before_add = {"new-member", "members-settled", "can-add", "others-healthy", "data-agrees"}
+        return before_add if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old, (name, url) = self.params.old, parse_member(self.params.new)
@@ -116,14 +117,12 @@ class EtcdReplace(Runbook):
     def _start(self, run: Run) -> str:
         """Ask a person to start the new member. The member counts as started once it has published its name."""
         client, state, limit_s = run.session.etcd, self.state, self.params.timeout_s
+        membership.await_listed(run, state, limit_s)
         options = options_to_join(state.name, initial_cluster_of(client.members(), {int(state.new_id, 16): state.name}))
         run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
-
-        def has_started(_observed: Observation) -> bool:
-            return bool(number_of(run, lambda member: state.is_new(member) and bool(member.name)))
-
-        reach(run, has_started, lambda _observed: None, f"{state.name} was not started in time", within_s=limit_s)
+        late = f"{state.name} was not started in time"
+        reach(run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
         return f"{state.name} has started"
 
     def _catch_up(self, run: Run) -> str:
