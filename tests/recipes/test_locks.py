@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-import time
 
 import pytest
 
 from raft_engine import Stopped
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes import LockBusy, LockLost, Shared
+from raft_engine.recipes import LockBusy, LockLost, Shared, locks
 from raft_engine.recipes.locks import Holder, LockState
 from raft_engine.sync import open_raft
 from tests.polling import DEADLINE_S
@@ -176,7 +175,7 @@ async def test_is_held_follows_the_clock(three, monkeypatch):
     async with three[0].lock("nightly", ttl_s=60) as lock:
         assert lock.is_held
         with monkeypatch.context() as later:
-            later.setattr(time, "monotonic", lambda now=time.monotonic(): now + 60)  # noqa: B008
+            later.setattr(locks, "now_ms", lambda now=locks.now_ms(): now + 60_000)  # noqa: B008
             assert not lock.is_held
 
 
