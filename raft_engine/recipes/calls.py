@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from threading import get_ident
 from types import GenericAlias
-from typing import Any, Concatenate, Final, Generic, Protocol, Self, get_type_hints, overload
+from typing import Any, Concatenate, Final, Generic, Protocol, Self, cast, get_type_hints, overload
 
 import msgspec
 
@@ -324,6 +324,10 @@ def _error_of(kind: type[Exception], text: str) -> Exception:
             return error
     plain = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
     names = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
+    if kind.__module__.startswith("pydantic_core") and hasattr(kind, "from_exception_data"):
+        # This class has no constructor. Programs of 0.4.0 catch its errors as `RuntimeError`.
+        both: Any = type(kind.__name__, (kind, RuntimeError), names | {"__str__": lambda _self: text})
+        return cast("Exception", both.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}]))
     subclass: type[Exception] = type(kind.__name__, (kind,), plain | names)
     return subclass(text)
 

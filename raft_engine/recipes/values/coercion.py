@@ -19,7 +19,7 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 
 import msgspec
 
-from raft_engine.recipes.values.annotations import bare, hints_of
+from raft_engine.recipes.values.annotations import bare, hints_of, model_fields
 from raft_engine.recipes.values.exact import is_plain
 from raft_engine.recipes.values.fields import declared_fields
 from raft_engine.recipes.values.kinds import KINDS, SCALARS, in_order, kind_of
@@ -62,6 +62,7 @@ def is_abstract_collection(cls: type) -> bool:
 class _Walk:
     def __init__(self, role: Role) -> None:
         self._role = role
+        self._builds_models = role is Role.ARGUMENT
         self._objects: dict[int, Any] = {}
         """The converted form of each object, because an object may occur twice or contain itself."""
 
@@ -94,14 +95,15 @@ class _Walk:
         if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
             return self._sequence(value, cls, arguments)
         if not _is_instance(value, cls):
-            return _converted(value, annotation)
+            is_model = self._builds_models and isinstance(value, dict) and model_fields(cls)
+            return _validated(value, cls) if is_model else _converted(value, annotation)
         return value if cls in KINDS or self._role is Role.STORED else self._object(value)
 
     def _of_union(self, value: Any, union: Any) -> Any:
         """Return the value unchanged if it fits an option of the union. Otherwise convert it to the
-        first option that accepts it.
+        first option that accepts it, trying Pydantic models last.
         """
-        options = sorted(get_args(union), key=lambda option: not _is_instance(value, bare(option)))
+        options = sorted(get_args(union), key=lambda it: (not _is_instance(value, bare(it)), bool(model_fields(bare(it)))))
         role, converted = self._role, list[Any]()
         self._role = Role.ARGUMENT if role is Role.RESULT and not _is_instance(value, bare(options[0])) else role
         try:
@@ -215,6 +217,13 @@ def _is_instance(value: object, annotation: Any) -> bool:
 
 def _has_constraints(annotation: Any) -> bool:
     return any(isinstance(extra, msgspec.Meta) for extra in annotation.__metadata__)
+
+
+def _validated(value: dict[Any, Any], model: Any) -> Any:
+    try:
+        return model.model_validate(value)
+    except ValueError as error:
+        raise msgspec.ValidationError(str(error)) from None
 
 
 def _converted(value: object, annotation: Any) -> Any:

@@ -9,20 +9,23 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
+import dis
 import functools
 import logging
 from collections.abc import Callable, Iterator
 from datetime import date, time
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
-from raft_engine.recipes.values.kinds import rank
+from raft_engine.recipes.values.kinds import SCALARS, kind_of, rank
 
 NEEDED, DEFAULT, EXTRA = "-", "d", "x"
 """The marks of an object's attributes: a field with data, a field at its default, and not a field."""
 NO_DEFAULT: Final = object()
+_PRIVATE: Final = "__pydantic_private__"
 
 
 class Field(NamedTuple):
@@ -50,6 +53,14 @@ def declared_fields(cls: Any) -> dict[str, Field]:
     found = [*_declarations(cls)]
     hints = hints_of(cls, with_extras=True) if found and not model_fields(cls) else {}
     return {name: _field(hints.get(name, ...), default, factory) for name, default, factory in found}
+
+
+@functools.lru_cache(maxsize=1024)
+def _private_defaults(cls: Any) -> dict[str, Any]:
+    """Return the constant defaults of the private attributes of a Pydantic model."""
+    private = getattr(cls, "__private_attributes__", {})
+    found = {name: _field(..., info.default, info.default_factory).default for name, info in private.items()}
+    return {name: value for name, value in found.items() if type(value) in SCALARS or kind_of(type(value))}
 
 
 def field_names(cls: type) -> list[str]:
@@ -84,13 +95,19 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
     first = NO_DEFAULT
     try:
         first = factory()
-        # A constant number, string or time needs no factory. So a factory that returns such a value
-        # probably reads a clock or a counter.
-        may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
+        # Two equal numbers, strings or times prove nothing, because a clock may not have moved.
+        may_vary = isinstance(first, int | float | str | date | time) and _may_read_a_clock(factory)
         is_constant = not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
         return Field(annotation, NO_DEFAULT, None if first is NO_DEFAULT else factory)
     return Field(annotation, first if is_constant else NO_DEFAULT, factory)
+
+
+def _may_read_a_clock(factory: Any) -> bool:
+    """Return False for a class, and for a function that calls nothing, such as `lambda: RETRIES`."""
+    if not isinstance(factory, FunctionType):
+        return not isinstance(factory, type)
+    return any(step.opname.startswith(("CALL", "STORE")) for step in dis.get_instructions(factory))
 
 
 def marks_of(cls: type, fields: dict[str, Any]) -> str:
@@ -115,6 +132,9 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
         ValueError: A new field has no default that is the same on every node.
     """
     declared = declared_fields(cls)
+    if _PRIVATE in fields and (defaults := _private_defaults(cls)):
+        stored = fields[_PRIVATE] or {}
+        fields[_PRIVATE] = stored | {name: copied(default) for name, default in defaults.items() if name not in stored}
     if declared.keys() <= fields.keys():
         return fields
     result: dict[str, Any] = {}

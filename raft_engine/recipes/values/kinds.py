@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import ipaddress
+import re
 import sys
 from bisect import bisect
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -250,8 +251,13 @@ KINDS: Final[dict[type, Kind]] = {
         lambda cls, parts: cls(parts[0], *parts[1], **dict(parts[2])),
     ),
 }
+PATTERN: Final = Kind("Pattern", lambda value: (value.pattern, value.flags), lambda _cls, parts: re.compile(*parts))
+URL: Final = Kind("Url", lambda value: (str(value),), lambda cls, parts: cls(_only(str, parts)))
+"""The kinds of fields of Pydantic models that 0.4.0 cannot read. Their classes are named like those
+of the application, so a call is written only if the programs of all members have them.
+"""
 BUILT_IN: Final = {kind.name: cls for cls, kind in KINDS.items()}
-BY_NAME: Final = {kind.name: kind for kind in (*KINDS.values(), OBJECT, STRUCT, ENUM)}
+BY_NAME: Final = {kind.name: kind for kind in (*KINDS.values(), OBJECT, STRUCT, ENUM, PATTERN, URL)}
 
 
 @functools.lru_cache(maxsize=1024)
@@ -261,6 +267,8 @@ def kind_of(cls: type) -> Kind | None:
         return KINDS[cls]
     if issubclass(cls, ServedMachine):  # a value that refers back to its state machine
         return None
+    if cls is re.Pattern or (cls.__module__.startswith("pydantic_core") and cls.__name__ in ("Url", "MultiHostUrl")):
+        return PATTERN if cls is re.Pattern else URL
     if issubclass(cls, Enum):
         return ENUM
     if issubclass(cls, msgspec.Struct):
@@ -291,7 +299,7 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
     """Return the slots and the cached properties of a class, or None if the class has no fields to store."""
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__, frozenset()
-    if (cls in KINDS and cls is not SimpleNamespace) or issubclass(cls, Enum):
+    if (cls in KINDS and cls is not SimpleNamespace) or issubclass(cls, Enum | re.Pattern):
         return None
     members = [item for base in reversed(cls.__mro__) if base not in KINDS for item in vars(base).items()]
     slots = tuple(name for name, member in members if isinstance(member, MemberDescriptorType))

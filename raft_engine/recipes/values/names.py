@@ -12,8 +12,8 @@ import sys
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-from raft_engine.recipes.values.annotations import classes_in, hints_of, mentioned_by
-from raft_engine.recipes.values.kinds import BUILT_IN, KINDS, is_record, kind_of
+from raft_engine.recipes.values.annotations import classes_in, hints_of, mentioned_by, model_fields
+from raft_engine.recipes.values.kinds import BUILT_IN, KINDS, PATTERN, URL, is_record, kind_of
 
 _ENGINES_IN_VERSION_3: Final = frozenset(
     {"Call", "Claim", "Claimed", "Client", "Command", "Entry", "Failure", "LockState", "LogId", "Method", "Query"}
@@ -84,21 +84,23 @@ class Names:
             for cls in classes_in(annotation):
                 self._add_class(cls, with_constructors=not self._is_version_3)
 
-    def _add_class(self, cls: type, *, with_constructors: bool = False) -> None:
-        if cls in self._seen or kind_of(cls) is None:
+    def _add_class(self, cls: type, *, with_constructors: bool = False, in_model: bool = False) -> None:
+        is_for_models = kind_of(cls) in (PATTERN, URL)
+        if cls in self._seen or kind_of(cls) is None or (is_for_models and not in_model):
             return
         self._seen.add(cls)
         name, long = cls.__name__, f"{cls.__module__}:{cls.__qualname__}"
         if _is_engines(cls) and not (self._is_version_3 and name in _ENGINES_IN_VERSION_3):
             name = f"raft.{name}"
-        self._add(name if name not in self._by_name else long, cls, cls)
+        self._add(long if is_for_models or name in self._by_name else name, cls, cls)
         self._long.setdefault(long, cls)
         if dataclasses.is_dataclass(cls):
             for field in dataclasses.fields(cls):
                 if isinstance(field.default_factory, FunctionType):
                     self.add_function(f"{name}.{field.name}", field.default_factory)
+        is_model = not self._is_version_3 and (bool(model_fields(cls)) or cls.__module__.startswith("pydantic."))
         for other in mentioned_by(cls, with_constructor=with_constructors):
-            self._add_class(other, with_constructors=with_constructors)
+            self._add_class(other, with_constructors=with_constructors, in_model=is_model)
 
     def classes(self) -> dict[str, type]:
         """Return the classes that have a name here, without the built-in ones."""
