@@ -16,18 +16,19 @@ from raft_engine.api.exactly_once import OPEN, split_data, write_data
 from raft_engine.common.wording import node_list
 from raft_engine.errors import Rejected
 from raft_engine.recipes.announcing import EXPECTATION, Expectation, entry_of
-from raft_engine.recipes.calls import OTHER_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
+from raft_engine.recipes.calls import OTHER_VERSION, PLAIN_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
 from raft_engine.recipes.clock import RESET, TimeReset
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
 from raft_engine.recipes.program import EXPECTED, Program
 from raft_engine.recipes.state import CLUSTER, TRACKED, State
 
+KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
 _MIXED: Final = "the members run different versions of the class"
 _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
 
 
 class PlainOnly(NotYetSupported):
-    """Some member reads only the plain form of calls, so the caller must send the plain form."""
+    """Some member reads only plain calls, or the cluster keeps them, so the caller must send the plain form."""
 
 
 def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
@@ -67,6 +68,10 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
         return _expectation(state, call) if call.name == EXPECTATION else entry_of(RESET.name, TimeReset(now_ms))
     if isinstance(call, ExactCall) and not state.is_recorded:
         raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
+    if isinstance(call, ExactCall) and state.keeps_plain_calls:
+        if getattr(state.commands.get(call.name), "recipes_since", 1) <= PLAIN_VERSION:
+            raise PlainOnly(KEEPS_PLAIN)
+        call = msgspec.structs.replace(call, wants_plain=True)  # the result tells the client how locks behave
     if isinstance(call, Call):
         what = plain_method(codec, call, members, is_command=True)
         exact = _made_exact(codec, what, call, data, members) if state.is_recorded else None
@@ -132,7 +137,7 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
 
 
 def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, members: Collection[int]) -> ExactCall | None:
-    """Convert the call of an older client to the exact form, so that applying it runs no
+    """Convert a plain call to the exact form, so that applying it runs no
     constructor.
 
     Returns:
@@ -149,11 +154,14 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
     except Exception as error:
         raise (NotYetSupported if others and isinstance(error, UnknownCall) else Rejected)(str(error)) from error
     try:
-        return msgspec.structs.replace(codec.call(what, typed), wants_plain=True)
+        exact = codec.call(what, typed, is_typed=codec.state.keeps_plain_calls)
+        if not (problem := Neutral(exact, codec.state).problem(own, is_command=True)):  # a constructor may change types
+            return msgspec.structs.replace(exact, wants_plain=True)
     except (TypeError, Rejected) as error:
-        if others:
-            raise NotYetSupported(f"{error}; the call needs the same version of the class on every member") from error
-        return None
+        problem = str(error)
+    if others:
+        raise NotYetSupported(f"{problem}; the call needs the same version of the class on every member")
+    return None
 
 
 def _where(nodes: list[int]) -> str:

@@ -30,10 +30,10 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
-from raft_engine.recipes.calls import encode_call
+from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.program import Program
-from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, TRACKED, Announcement, Deployment, State
+from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, Announcement, Deployment, State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 
@@ -103,7 +103,7 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(CLUSTER, SORTED))
     if is_new or (not state.is_exact and state.all_know(EXACT, members)):
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
-    entries = [entry_of(REPORT, report) for report in reports]
+    entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
         known_members, values = tuple(members), state.unsettled_values()
         if _may_use(TRACKED, state, members):
@@ -117,6 +117,18 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
 
 def _may_use(version: int, state: State, members: Collection[int]) -> bool:
     return state.version >= version or state.all_know(version, members)
+
+
+def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
+    """Return the reports that keep plain calls, or end them when the last member asks for exact calls."""
+    known, wish = state.versions, RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
+    if not (state.keeps_plain_calls and node in members):
+        return []
+    if not state.is_recorded:
+        return [] if CALLS in known else [Report(CALLS, PLAIN_VERSION)]
+    reports = [] if known.get(CALLS + node, PLAIN_VERSION) == wish else [Report(CALLS + node, wish)]
+    wishes = {wish if member == node else known.get(CALLS + member) for member in members}
+    return [Report(CALLS, RECORDED)] if wishes == {RECORDED} else reports
 
 
 def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
@@ -138,6 +150,8 @@ class Announcer:
 
     def _is_due(self, raft: ServiceRaft) -> bool:
         state, members = self._state, members_of(raft)
+        if _reports_on_calls(state, raft.node_id, members):
+            return True
         may_be_exact = not state.is_exact and state.all_know(EXACT, members)
         return may_be_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
 

@@ -19,7 +19,7 @@ from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin, get_t
 
 from raft_engine.recipes.calls import Command, Method
 from raft_engine.recipes.values.annotations import classes_in
-from raft_engine.recipes.values.kinds import KINDS, SCALARS, kind_of
+from raft_engine.recipes.values.kinds import KINDS, PATTERN, SCALARS, URL, kind_of
 from raft_engine.storage.interface import takes_data
 
 RESERVED: Final = frozenset(
@@ -53,7 +53,7 @@ def check_definition(cls: type, base: type) -> None:
 
 
 def _check_recipes_names(cls: type, names: set[str]) -> None:
-    """Raise `TypeError` if the class reuses the name of an attribute or a command of `Shared`."""
+    """Warn if the class reuses the name of an attribute or a command of `Shared`."""
     for base in cls.__mro__[1:]:
         if not base.__module__.startswith("raft_engine.recipes."):
             continue
@@ -63,7 +63,8 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
             if isinstance(theirs, Method) and isinstance(own, Method) and not theirs.parameters <= own.parameters:
                 taken.add(name)  # with the same parameters, the method would be a valid override
         if taken:
-            raise TypeError(f"{cls.__name__}.{min(taken)}: Shared needs this name; choose another one")
+            problem = "Shared needs this name, so its recipe may fail or change your data; choose another one"
+            warnings.warn(f"{cls.__name__}.{min(taken)}: {problem}", stacklevel=4)
 
 
 def holds_data(value: object) -> bool:
@@ -102,7 +103,8 @@ def _may_be_kept(cls: Any) -> bool:
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
     if is_general:
         return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)
-    return cls in SCALARS or is_typeddict(cls) or kind_of(cls) is not None or any(cls in kept.__mro__ for kept in KINDS)
+    has_kind = kind_of(cls) not in (None, PATTERN, URL)
+    return cls in SCALARS or is_typeddict(cls) or has_kind or any(cls in kept.__mro__ for kept in KINDS)
 
 
 def first_value(cls: type, name: str, annotation: Any) -> Any:

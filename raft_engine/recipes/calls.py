@@ -39,6 +39,13 @@ class NoSuchCall(NotYetSupported, Rejected):
     """No member has this command or query, or accepts these arguments. Nothing was done."""
 
 
+class NotPlain(NotYetSupported, TypeError, OverflowError):
+    """The cluster takes only plain calls, which cannot hold an argument. Nothing was done.
+
+    Programs of 0.3.0 catch this error as one of the built-in classes.
+    """
+
+
 class UnknownCall(RaftError):
     """A log entry was written by a version of the application that has different commands."""
 

@@ -2,6 +2,8 @@
 
 From version 4 on, arguments and results use the exact encoding of snapshots. The plain form of
 earlier versions is still read, and is written for members and clients that know only that form.
+Callers also send it to a cluster that keeps plain calls (see state.py), and for arguments that only
+the plain form can hold.
 
 The plain form is the msgpack array `[name, time in ms, {argument: value}]`. An entry with an
 empty name and the arguments `{node, version}` is a *report*, in which a node states a version that it
@@ -40,6 +42,7 @@ from raft_engine.recipes.calls import (
     Command,
     Failure,
     Method,
+    NotPlain,
     NotYetSupported,
     decode_call,
     encode_call,
@@ -59,6 +62,7 @@ from raft_engine.recipes.values.exact import (
     frame_of,
     scalars_in,
 )
+from raft_engine.recipes.values.fields import warn_once
 from raft_engine.recipes.values.kinds import BUILT_IN, SCALARS
 from raft_engine.types.reply import Reply
 
@@ -158,6 +162,16 @@ class Codec:
 
     def __init__(self, state: State) -> None:
         self.state = state
+        self._got_exact: bool | None = None
+        """Whether a command has had an exact result, or None before the first result."""
+
+    @property
+    def has_exact_calls(self) -> bool | None:
+        """Whether the cluster has exact calls, or None if this process cannot tell yet.
+
+        A client has no state, so it learns this from the results of its commands.
+        """
+        return not self.state.keeps_plain_calls if self.state.versions else self._got_exact
 
     @functools.cached_property
     def _named(self) -> _Listed:
@@ -169,8 +183,8 @@ class Codec:
         others = self.state.methods(is_command=isinstance(method, Command)).values()
         return all(other.method is method.method for other in others if other.plain_name == method.plain_name)
 
-    def call(self, method: Method[..., Any], arguments: dict[str, Any]) -> ExactCall:
-        """Convert arguments to their annotations and encode them.
+    def call(self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False) -> ExactCall:
+        """Convert arguments to their annotations, unless `is_typed` says that this is done, and encode them.
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -182,7 +196,7 @@ class Codec:
         writer, values = Writer(self._named, Purpose.CALL), []
         for name, value in arguments.items():
             try:
-                values.append(conformed(value, types.get(name, Any), Role.ARGUMENT))
+                values.append(value if is_typed else conformed(value, types.get(name, Any), Role.ARGUMENT))
                 writer.write(values[-1])
             except msgspec.ValidationError as error:
                 raise Rejected(f"{name} of {method.name}: {error}") from None
@@ -226,6 +240,8 @@ class Codec:
             is_own: Whether this process computed the result. If so, the result of a command is not
                 converted to its annotation.
         """
+        if isinstance(method, Command) and not self._got_exact:
+            self._got_exact = data.startswith(EXACT_MARK)
         if not data.startswith(EXACT_MARK):
             return method.decode_plain_result(data)
         (result,) = scalars_in(data[len(EXACT_MARK) :]) or self._read_result(method, data[len(EXACT_MARK) :])
@@ -247,7 +263,7 @@ class Request:
     """A call on its way to a member.
 
     Attributes:
-        data: The call in the exact form.
+        data: The call in the exact form, unless only the plain form can hold it.
         then: A function that converts the result before the caller gets it.
     """
 
@@ -259,13 +275,34 @@ class Request:
             TypeError, OverflowError: An argument cannot be encoded.
         """
         self.method = method
-        self.data = codec.call(method, arguments).encoded()
         self.then: Callable[[Any], Any] | None = None
         self._codec = codec
         self._arguments = arguments
+        self._plain = b""
+        try:
+            self.data = codec.call(method, arguments).encoded()
+        except Exception as error:
+            if not self._may_be_plain(error):
+                raise
+            self.data = self.plain()
+        if not (codec.has_exact_calls or SCALARS.issuperset(map(type, arguments.values()))):
+            with suppress(Exception):
+                self.plain()  # the caller may change the arguments before it awaits the call
+
+    def _may_be_plain(self, error: Exception) -> bool:
+        """Return whether to send the plain form, after the exact form has failed with `error`."""
+        with suppress(Exception):
+            data = self.plain()
+            if self._codec.has_exact_calls is False:
+                return True
+            if isinstance(error, TypeError):
+                self.method.checked(decode_call(data).arguments, len(data))
+                warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
+                return True
+        return False
 
     def plain(self) -> bytes:
-        """Return the call in the plain form, for members before version 4 of the recipes.
+        """Return the call in the plain form.
 
         Raises:
             NotYetSupported: The plain form cannot hold the call.
@@ -277,9 +314,12 @@ class Request:
         if not self._codec.has_plain_name(method):
             raise NotYetSupported(f"{problem}, or functools.wraps in its decorator")
         try:
-            return encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
+            self._plain = self._plain or encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
         except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
-            raise NotYetSupported(f"{problem}: {error}") from None
+            if isinstance(error, UnicodeError) and not self._codec.has_exact_calls:
+                raise
+            raise NotPlain(f"{problem}, and exact_calls=True in a cluster from before 0.4.0: {error}") from None
+        return self._plain
 
     def finish(self, outcome: Reply | Failure, *, is_own: bool = False) -> Any:
         """Return the caller's result, or raise its exception.

@@ -280,6 +280,10 @@ class Endpoints:
         """Send the next request to another member."""
         self._at = (self._at + 1) % len(self._urls)
 
+    def try_exact(self) -> None:
+        """Send the next call in the exact form, even to a member that has just refused that form."""
+        self._plain_until.clear()
+
     async def post(
         self,
         path: str,

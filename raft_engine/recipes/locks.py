@@ -243,7 +243,8 @@ class SharedLock(Recipe[Owner_co]):
 
     With asyncio, a holder that loses the lock is interrupted with `LockLost`. Without asyncio
     nothing interrupts the holder, which must check `is_held`. In both styles, leaving the block of
-    a lost lock raises `LockLost`, unless the block has already raised another exception.
+    a lost lock raises `LockLost`, unless the block has already raised another exception, or the
+    cluster keeps the calls of raft_engine 0.3.0.
     """
 
     _holder: Holder | None = None
@@ -295,7 +296,7 @@ class SharedLock(Recipe[Owner_co]):
             LockLost: The lock had expired or was revoked, so another process may have held it.
             RuntimeError: This object has not taken the lock.
         """
-        return cast("None", self._shared.raft_client.style.run(self._release(None)))
+        return cast("None", self._shared.raft_client.style.run(self._release(None, is_block=False)))
 
     @styled
     def inspect(self) -> LockInfo:
@@ -332,7 +333,7 @@ class SharedLock(Recipe[Owner_co]):
         self._interruption = _Interruption(holder, renewing) if interrupts else None
         return True
 
-    async def _release(self, leaving_with: type[BaseException] | None) -> None:
+    async def _release(self, leaving_with: type[BaseException] | None, *, is_block: bool = True) -> None:
         holder = self._holder
         if holder is None or not self._is_entered:
             raise RuntimeError(f"the lock {self.name!r} is not taken by this object")
@@ -349,7 +350,8 @@ class SharedLock(Recipe[Owner_co]):
             else:
                 leaving: Any = style.start(holder.leave(), f"lock-{self.name}")
                 is_own = was_held and await asyncio.shield(leaving)
-        if not is_own and (leaving_with is None or (was_interrupted and leaving_with is asyncio.CancelledError)):
+        must_tell = leaving_with is None and not (is_block and self._shared.raft_codec.has_exact_calls is False)
+        if not is_own and (must_tell or (was_interrupted and leaving_with is asyncio.CancelledError)):
             why = (
                 "was taken away" if was_held or holder.was_replaced else f"was not renewed within {self._ttl_ms / 1000:g} s"
             )

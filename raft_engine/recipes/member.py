@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
+
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
@@ -86,6 +88,11 @@ def _may_take_long(machine: Machine, data: bytes) -> bool:
     return query is None or not query.is_built_in or len(data) > LARGE_BYTES
 
 
+def _off_the_loop(machine: Machine, function: Callable[[Any], T]) -> InThread[T]:
+    """Move a read to a thread, except with plain calls, whose reads may use objects of the loop's thread."""
+    return InThread(function, unless=lambda: machine.raft_codec.state.keeps_plain_calls)
+
+
 async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float = 10) -> Reply | Failure:
     """Run an encoded query linearizably. An application's query runs in a thread, so that
     heartbeats continue.
@@ -96,7 +103,7 @@ async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: 
     def run(_machine: object) -> Reply | Failure:
         return machine.raft_outcome(data, members)
 
-    return await raft.read(InThread(run) if _may_take_long(machine, data) else run, timeout_s=timeout_s)
+    return await raft.read(_off_the_loop(machine, run) if _may_take_long(machine, data) else run, timeout_s=timeout_s)
 
 
 async def _watch(
@@ -151,7 +158,7 @@ class MemberClient:
         known to need it.
         """
         data, machine = request.plain(), self._machine
-        if self.all_know_sessions:
+        if self.all_know_sessions or machine.raft_codec.state.keeps_plain_calls:
             return data
         with contextlib.suppress(Exception):
             if (
@@ -165,12 +172,16 @@ class MemberClient:
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:
-            return await _finished(request, await _outcome(self._machine, raft, request.data))
+            try:
+                outcome = await _outcome(self._machine, raft, request.data)
+            except PlainOnly:
+                outcome = await _outcome(self._machine, raft, request.plain())
+            return await _finished(request, outcome)
 
         return self.handle.run(read)
 
     def read(self, function: Callable[[Any], Any]) -> Any:
-        return self.handle.read(InThread(lambda machine: detached(machine.raft_reading(function), machine)))
+        return self.handle.read(_off_the_loop(self._machine, lambda it: detached(it.raft_reading(function), it)))
 
 
 class RemoteCalls:
@@ -189,7 +200,7 @@ class RemoteCalls:
         result = (await self._raft.client_write(entry, timeout_s=left_s, forward=True)).result
         if isinstance(result, Expired):
             raise SessionExpired(f"session {result.session}, or this write of the session, is no longer known")
-        return reply_to_command(result)
+        return self._for_client(reply_to_command(result))
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
         with _as_problems():
@@ -197,7 +208,11 @@ class RemoteCalls:
             if has_ticket and _may_take_long(self._machine, data):
                 members = members_of(self._raft)
                 return await self._slow.reply(data, lambda: as_reply(self._machine.raft_outcome(data, members)), timeout_s)
-            return await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s)
+            return self._for_client(await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s))
+
+    def _for_client(self, reply: Reply) -> Reply:
+        """Omit the module of an error with plain calls, whose callers expect `RuntimeError` for foreign types."""
+        return msgspec.structs.replace(reply, origin="") if self._machine.raft_codec.state.keeps_plain_calls else reply
 
 
 @contextlib.contextmanager

@@ -30,7 +30,7 @@ from raft_engine.api.session import Session, until_answered
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
 from raft_engine.recipes.attributes import RESERVED, declared
-from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.calls import PLAIN_VERSION, NotYetSupported
 from raft_engine.recipes.codec import ExactCall, Request, decode_any_call
 from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls
 from raft_engine.recipes.once import SessionWriter
@@ -128,6 +128,8 @@ class RemoteClient:
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt to send a session's write. Members do not report the log id of the write."""
         numbered = split_data(data)
+        if numbered is not None and _SENDING.get().method.recipes_since > PLAIN_VERSION:
+            self._process.get().endpoints.try_exact()
         plain = None if numbered is None else lambda: write_data(*numbered[:3], _SENDING.get().plain())
         try:
             reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain)

@@ -36,7 +36,7 @@ import msgspec
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
-from raft_engine.recipes.admission import check_fit, decoded, plain_method
+from raft_engine.recipes.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
 from raft_engine.recipes.announcing import (
     ANNOUNCEMENT,
     DEPLOYMENT,
@@ -51,6 +51,7 @@ from raft_engine.recipes.announcing import (
 from raft_engine.recipes.attributes import check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
+    PLAIN_VERSION,
     Call,
     Command,
     Failure,
@@ -70,7 +71,7 @@ from raft_engine.recipes.codec import Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.replaying import Replay
-from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, Deployment, State, detached
+from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, Announcement, Deployment, State, detached
 from raft_engine.recipes.styles import styled
 from raft_engine.recipes.tracking import Tracker
 from raft_engine.recipes.values.coercion import Role, conformed
@@ -120,6 +121,10 @@ class Replicated(ServedMachine):
     of its type, or else with None. A subclass with its own `__init__` must call
     `super().__init__()` first.
 
+    Args:
+        exact_calls: Ask a cluster that keeps the calls of raft_engine 0.3.0 to behave like a new
+            cluster. That happens when the last member asks, and cannot be undone.
+
     Attributes:
         now_ms: The time of the current command, from the clock of the member that received the
             call. Only `reset_time` sets it back. Commands must not use any other clock. A query
@@ -155,7 +160,7 @@ class Replicated(ServedMachine):
         decimal.getcontext()  # create the context now, so that the copy sees settings that the module makes after the class
         cls._raft_definition = get_ident(), contextvars.copy_context()
 
-    def __init__(self) -> None:
+    def __init__(self, *, exact_calls: bool = False) -> None:
         self.raft_readers: set[int] = set()
         """The threads that run a query or the function of `look`."""
         self.applying_thread: int | None = None
@@ -167,9 +172,12 @@ class Replicated(ServedMachine):
         """
         thread, context = self._raft_definition
         self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
-        """Commands and queries run in copies of this context, on whichever thread."""
+        """Commands and queries run in copies of this context, on whichever thread. With plain calls,
+        a query runs in the context of its caller.
+        """
         self.raft_state = State(self, self._raft_commands, self._raft_queries)
         self._raft_sets = frozenset(self.raft_state.sets)
+        self.raft_state.asks_for_exact_calls = exact_calls
         self.raft_codec = Codec(self.raft_state)
         self._raft_replay = Replay(self.raft_state, self.raft_local)
         self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
@@ -183,7 +191,7 @@ class Replicated(ServedMachine):
 
         def __setattr__(self, name, value):  # noqa: ANN001, ANN204
             if name in self._raft_sets and type(value) is set and self.raft_state.is_recorded:
-                value = SortedSet(value)
+                value = value if self.raft_state.keeps_plain_calls else SortedSet(value)
             if self._raft_tracker and name not in self._raft_tracker.used:
                 self._raft_tracker.note_assignment(name)
             super().__setattr__(name, value)
@@ -325,9 +333,12 @@ class Replicated(ServedMachine):
         Raises:
             Rejected: The query is not valid.
             NotYetSupported: Only other members can run the query.
+            PlainOnly: The caller must send the plain form.
         """
-        call = decoded(data)
+        call, keeps_plain = decoded(data), self.raft_state.keeps_plain_calls
         if isinstance(call, ExactCall):
+            if keeps_plain and not getattr(self._raft_queries.get(call.name), "is_built_in", False):
+                raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
             what: Method[..., Any] = self._raft_queries[call.name]
         else:
@@ -339,7 +350,8 @@ class Replicated(ServedMachine):
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
         try:
-            result = self._raft_in_context(self.raft_reading, functools.partial(what.run, typed=typed))
+            run = functools.partial(what.run, typed=typed)
+            result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, is_plain=isinstance(call, Call)))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             return self._raft_failure(error) or Failure(cast("Exception", error))
@@ -431,7 +443,7 @@ class Replicated(ServedMachine):
         )
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
-        """Apply a call. An exact call returns a `Reply` if its result can be encoded."""
+        """Apply a call. With exact calls, return a `Reply` if the result can be encoded."""
         state = self.raft_state
         if isinstance(call, Call) and call.name in _OWN_ENTRIES:
             self._raft_note(msgspec.convert(call.arguments, _OWN_ENTRIES[call.name]), index)
@@ -459,7 +471,7 @@ class Replicated(ServedMachine):
             self.applying_thread = None
             if is_exact:
                 state.after_command()
-        if isinstance(call, ExactCall):
+        if isinstance(call, ExactCall) and not (call.wants_plain and state.keeps_plain_calls):
             with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
                 return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
         return detached(result, self)
@@ -485,7 +497,7 @@ class Replicated(ServedMachine):
         elif isinstance(note, TimeNote):
             state.leases.apply(note, index, self.raft_leases())
             self.raft_time_noted()
-        else:
+        elif note != Report(CALLS, PLAIN_VERSION) or state.version < TRACKED:  # a late report switches nothing back
             if note.node != CLUSTER or not state.is_exact:
                 self.raft_versions[note.node] = note.version
             if not state.is_exact and self.raft_all_know(EXACT, note.members):

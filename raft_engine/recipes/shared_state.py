@@ -141,12 +141,13 @@ class SharedState(Replicated):
         )
 
     def raft_leases(self) -> Iterator[Lease]:
-        for held in self.locks.values():
+        # A subclass may keep data of any type under these names.
+        for held in self.locks.values() if isinstance(self.locks, dict) else ():
             if isinstance(held, LockState):
                 yield held.changed, held.ttl_ms
         for places in self.raft_state.leases.recorded.waiters.values():
             yield from ((changed, _ttl_of(key)) for key, changed in places.items())
-        for name, claims in self.dicts.items():
+        for name, claims in self.dicts.items() if isinstance(self.dicts, dict) else ():
             for claim in claims.values() if isinstance(name, str) and name.startswith(CLAIMS) else ():
                 if isinstance(claim, list) and [*map(type, claim[2:])] == [int, int]:
                     yield claim[2], claim[3]

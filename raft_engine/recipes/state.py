@@ -41,6 +41,17 @@ The claims of a queue are in `Shared.dicts`, under a NUL character, `claims/` an
 claim is stored as `token: [item, attempt, index of its last change, ttl_ms]`. A released claim is
 stored under the negated token.
 
+**Plain calls**
+
+The same call may store or return another value in its exact form than in its plain form. So a cluster
+that has run 0.2.0 or 0.3.0 keeps plain calls, unless 0.4.0 has begun version 4 in it. Its entries are
+still exact, because the receiving member converts each plain call.
+
+The switch is in `versions`, which every release stores. Before a member replaces a report below 4, it
+reports version 3 for the id 2**63. From version 5 on, a member whose class asks for exact calls reports
+version 4 for 2**63 plus its id. Once all members ask, one of them reports version 4 for the id 2**63,
+which is final.
+
 **The state, version 4**
 
 A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
@@ -80,7 +91,7 @@ import msgspec
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.errors import NewerFormat
 from raft_engine.recipes import attributes
-from raft_engine.recipes.calls import Method
+from raft_engine.recipes.calls import PLAIN_VERSION, Method
 from raft_engine.recipes.leases import Leases, Recorded
 from raft_engine.recipes.program import Program, Programs, code_of, describe
 from raft_engine.recipes.tracking import Tracker, encoded
@@ -109,6 +120,8 @@ RECORDED: Final = 4
 """All members know version 4: they announce their programs, and calls are exact."""
 TRACKED: Final = 5
 """All members know version 5: they track the attributes that commands use, and announce their code."""
+CALLS: Final = 2**63
+"""The key in `versions` for the version of the calls. It is above every node id."""
 MARK: Final = b"\xc1"
 """The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
 begins with this byte.
@@ -188,6 +201,7 @@ class State:
         self.commands, self.queries = commands, queries
         self.owner = type(machine).__name__
         self.code = code_of(type(machine))
+        self.asks_for_exact_calls = False
         self.wants_snapshot = False
         """Whether this node has applied commands before version 4, and needs a snapshot so that it
         never replays them. The effects of those commands depend on first values and constructors,
@@ -216,6 +230,13 @@ class State:
     @property
     def is_recorded(self) -> bool:
         return self.version >= RECORDED
+
+    @property
+    def keeps_plain_calls(self) -> bool:
+        """Whether calls, queries and locks behave as they did before 0.4.0."""
+        if self.is_recorded:
+            return self.version >= TRACKED and self.versions.get(CALLS) == PLAIN_VERSION
+        return CALLS in self.versions or any(key < 0 and known < RECORDED for key, known in self.versions.copy().items())
 
     def all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this version of the recipes or a later one."""
@@ -330,6 +351,8 @@ class State:
         The first announcement that names an attribute settles the attribute's first value. So a
         later version with another first value does not change what earlier entries did.
         """
+        if self.version == RECORDED and isinstance(announcement, Deployment):
+            self.versions.pop(CALLS, None)  # the cluster has had exact calls since version 4 began
         unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
         settled = {*self.programs.attributes}
         version, code = (TRACKED, announcement.code) if isinstance(announcement, Deployment) else (RECORDED, "")

@@ -112,9 +112,15 @@ class ServedMachine:
 
 
 class InThread(Generic[T]):
-    """A function for `ServiceMachine.look` that may take long, and so never runs on the event loop."""
+    """A function for `ServiceMachine.look` that may take long, and so does not run on the event loop.
 
-    def __init__(self, function: Callable[[Any], T]) -> None:
+    Attributes:
+        unless: Returns True if the function may run on the loop after all. It is asked last, when
+            the state is up to date.
+    """
+
+    def __init__(self, function: Callable[[Any], T], unless: Callable[[], bool] = bool) -> None:
+        self.unless = unless
         self._function = function
 
     def __call__(self, machine: Any) -> T:
@@ -232,7 +238,12 @@ class ServiceMachine:
             with self._gate:
                 return function(self.inner)
 
-        if self.is_slow or isinstance(function, InThread) or not self._gate.acquire(blocking=False):
+        needs_thread = self.is_slow or isinstance(function, InThread)
+        if isinstance(function, InThread) and function.unless():
+            needs_thread = self.is_slow and getattr(self, "may_take_long", bool)()  # commands have left the loop too
+            if self._gate.locked():
+                await self.look(InThread(id))  # wait for the snapshot or digest
+        if needs_thread or not self._gate.acquire(blocking=False):
             await self._turn.acquire()
             work = asyncio.ensure_future(in_thread(locked))
             work.add_done_callback(self._end_turn)

@@ -417,8 +417,8 @@ def test_an_undeclared_attribute_of_the_process_is_left_out_with_a_warning(value
     "members",
     [{"__annotations__": {"locks": dict[str, str]}}, {"queues": {}}, {"lock_release": command(lambda self, seat: 0)}],
 )
-def test_the_names_of_shared_are_reserved(members):
-    with pytest.raises(TypeError, match="Shared needs"):
+def test_reusing_a_name_of_shared_causes_a_warning(members):
+    with pytest.warns(UserWarning, match="Shared needs"):
         type("App", (Shared,), members)
     type("App", (Replicated,), members)
 

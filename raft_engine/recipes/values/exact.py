@@ -61,6 +61,7 @@ from raft_engine.recipes.values.kinds import (
     ENUM,
     KINDS,
     OBJECT,
+    PATTERN,
     SCALARS,
     SLICE,
     STRUCT,
@@ -233,7 +234,7 @@ class Writer:
         if cls is SortedSet and self._purpose is Purpose.CALL:
             cls = set
         kind = KINDS.get(cls) or kind_of(cls)
-        if kind is None or isinstance(value, type):
+        if kind is None or isinstance(value, type) or (kind is PATTERN and not self.names.find("re:Pattern")):
             if not isinstance(value, type | FunctionType):
                 error = CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
                 error.value = value

@@ -60,7 +60,7 @@ def _private_defaults(cls: Any) -> dict[str, Any]:
     """Return the constant defaults of the private attributes of a Pydantic model."""
     private = getattr(cls, "__private_attributes__", {})
     found = {name: _field(..., info.default, info.default_factory).default for name, info in private.items()}
-    return {name: value for name, value in found.items() if type(value) in SCALARS or kind_of(type(value))}
+    return {name: value for name, value in found.items() if type(value) in SCALARS or kind_of(value.__class__)}
 
 
 def field_names(cls: type) -> list[str]:
@@ -159,9 +159,9 @@ def copied(default: Any) -> Any:
 
 
 @functools.lru_cache(maxsize=1024)
-def warn_once(_cls: type, problem: str) -> None:
-    """Log that old data does not fit a class, once for all of its objects."""
-    logging.getLogger("raft_engine.recipes").warning("stored data is read although %s", problem)
+def warn_once(_cls: type, problem: str, effect: str = "stored data is read although") -> None:
+    """Log that data does not fit a class, once for all of its objects."""
+    logging.getLogger("raft_engine.recipes").warning("%s %s", effect, problem)
 
 
 def new_struct(cls: Any, fields: dict[str, Any]) -> Any:
