@@ -99,10 +99,10 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started,
     threads, may_go_on = [], threading.Event()
 
     def watched(real):
-        def encode(self):
+        def encode(self, *arguments):
             threads.append(threading.get_ident())
             may_go_on.wait()
-            return real(self)
+            return real(self, *arguments)
 
         return encode
 
