@@ -292,14 +292,14 @@ class Sandbox:
         """Check that the processes of these nodes are running. If `numbers` is None, check all nodes.
 
         Raises:
-            CtlError: A process has exited. The message has the end of the node's log.
+            CtlError: A process has exited. The message has the last line of the node's log.
         """
         for number in self.state.nodes if numbers is None else numbers:
             if not self.running(number) and not self._adopted(number):
-                tail = self.log_path(number).read_text("utf-8", "replace").strip().splitlines()[-3:]
+                last_line = self.log_path(number).read_text("utf-8", "replace").strip().rpartition("\n")[2]
                 raise CtlError(
                     "unreachable",
-                    f"node {number} has exited: {' | '.join(tail)}",
+                    f"node {number} has exited: {last_line}",
                     hint=f"its log is {self.log_path(number)}",
                 )
 

@@ -120,10 +120,11 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         incarnations = facts.now.membership.incarnations.get(status.node_id, ())
         if facts.now.is_new_incarnation(status):
-            evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
+            which = f"{status.incarnation[:8]}, expected {incarnations[-1][:8]}"
+            evidence = f"its data directory is new (incarnation {which}), or its disk is not mounted"
             fix: Hint = for_new_incarnation(facts.now, status.node_id)
             if must_retire(facts.now, status):
-                evidence = f"its data directory is from an earlier incarnation ({status.incarnation[:8]}, expected {incarnations[-1][:8]})"
+                evidence = f"its data directory is from an earlier incarnation ({which})"
                 fix = for_older_copy(facts.now, status.node_id)
             # No leader would find the node at its new address.
             if (known := facts.now.moved_from(status.node_id)) is not None:
@@ -381,12 +382,14 @@ def _free_space_hint(status: NodeStatus) -> Hint:
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the alarms of the nodes.
 
-    Alarms are skipped if another rule reports them: `life`, `strangers`, `one-cluster`, `one-node-per-id` or
+    Alarms are skipped if another rule reports them: `engine`, `life`, `strangers`, `one-cluster`, `one-node-per-id` or
     a rule about TLS.
     """
     for status in facts.now.statuses:
         for alarm in status.alarms:
             if alarm.code in _OF_CERTIFICATES and status.tls is not None:
+                continue
+            if alarm.code == "engine_failed" and alarm.detail == status.fatal:
                 continue
             if alarm.code == "removed" and (
                 facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)

@@ -10,7 +10,7 @@ from collections.abc import Collection
 import msgspec
 
 from raftctl.advice import Advice, Command, Hint, see
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     config_settled,
     enough_space,
@@ -94,6 +94,9 @@ def _identity(observed: Observation, target: int) -> Finding:
         hint = for_new_incarnation(observed, target).under("its data directory is new")
     same_cluster = (status.cluster, status.cluster_id) == (observed.cluster, observed.cluster_id)
     holds = same_cluster and status.is_started and status.incarnation in incarnations
+    if holds and status.has_alarm("disk_stalled"):  # a disk that is merely slow can still be rebuilt
+        text = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
+        return warning("identity", text, "repair the disk first; the node then returns by itself")
     return finding("identity", holds, measured, threshold, hint=hint)
 
 
@@ -120,8 +123,8 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     holds = bool(up) and len(up) >= needed
-    hint = "a cluster of one node has no others to rebuild it from" if voters == (target,) else ""
-    result = finding("holders-without-target", holds, measured, f"at least {needed}", hint=hint)
+    hint = "a cluster of one node has no others to rebuild it from" if voters == (target,) else see("doctor")
+    result = finding("holders-without-target", holds, measured, f"at least {needed}", hint="" if holds else hint)
     if holds and len(up) < quorum:
         stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
         if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):

@@ -449,7 +449,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
-        if self.has_caught_up(node_id, lag_max):
+        if self.has_caught_up(node_id, lag_max) or self.absence(node_id) is Absence.STALLED:
             return f"node {node_id} {stall}" if (stall := self.stall(node_id)) else ""
         target = self.replication(node_id)
         return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"

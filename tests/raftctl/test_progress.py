@@ -66,6 +66,31 @@ def test_stalled_node_itself_may_be_repaired(cluster, raftctl, node, command):
     raftctl(f"{command} --dry-run")
 
 
+def test_rebuild_on_a_stalled_disk_warns(cluster, raftctl):
+    cluster.nodes[3]["alarms"] = [{"code": "disk_stalled"}]
+    assert ["identity", "warn"] in [line.split()[:2] for line in raftctl("rejoin-node 3 --dry-run").out.splitlines()]
+
+
+@pytest.mark.parametrize("command", ["rejoin-node 2", "rolling-restart"])
+def test_refusal_names_the_stall_and_points_to_doctor(cluster, raftctl, command):
+    stall(cluster, 3)
+    cluster.target(3)["state"] = "probe"
+    error = raftctl(f"{command} {YES} -o json", code=5).error
+    assert "waiting for 40" in str(error["measured"])
+    assert "doctor" in error["hint"]
+
+
+def test_doctor_reports_a_failed_engine_once(cluster, raftctl):
+    cluster.nodes[3].update(state="shutdown", fatal="ENOSPC", alarms=[{"code": "engine_failed", "detail": "ENOSPC"}])
+    assert findings(raftctl, 10) == {("engine", 3), ("tolerance", None)}
+
+
+def test_doctor_suspects_the_mount_of_an_empty_node(cluster, raftctl):
+    cluster.nodes[3]["incarnation"] = "f" * 32
+    cluster.nodes[3].update(birth="blank")
+    assert "mounted" in raftctl("doctor", code=10).out
+
+
 def test_raftctl_measures_for_an_older_leader(cluster, raftctl):
     make_leader_old(cluster)
     cluster.target(3).update(matching=log_id(99), lag=1)

@@ -409,3 +409,10 @@ def test_the_credentials_of_another_cluster_are_no_business_of_the_local_one(clu
     )
     assert dev._wait_until_healthy(Session(Flags()), sandbox).leader is not None
     assert [] == [headers["authorization"] for headers in cluster.headers if "authorization" in headers]
+
+
+def test_exit_of_a_local_node_quotes_no_earlier_start(tmp_path):
+    sandbox = Sandbox.create(tmp_path / "dev", 1, free_sandbox_port())
+    sandbox.log_path(1).write_text("an earlier error\nthe last error\n")
+    with pytest.raises(CtlError, match="exited: the last error"):
+        sandbox.check_alive()

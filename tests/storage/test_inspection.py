@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged
+from raft_engine.lifecycle.kind_guard import KIND_FILE
 from raft_engine.storage.directory.private_directory import check_private
 from raft_engine.storage.files import Files
 from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, holder_of
@@ -327,6 +328,7 @@ def test_a_write_cut_short_is_a_note_and_a_bad_copy_too(tmp_path):
 def test_an_interrupted_wipe_and_foreign_files_are_notes(directory):
     (directory / "wipe.json").write_text("{}")
     (directory / "photos").mkdir()
+    (directory / KIND_FILE).write_text("")
     (directory / "log" / "00000000000000000001.old").write_text("")
     (directory / "identity.json.tmp").write_text("")
     notes = describe(directory)["notes"]

@@ -288,7 +288,7 @@ class _Inspection:
 
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
-        self._note_strays(directory, lambda name: _OF_A_LOG.fullmatch(name) is not None)
+        self._note_strays(directory, lambda name: name == "kind" or _OF_A_LOG.fullmatch(name) is not None)
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Command, see
 from raftctl.checks.etcd.rebuild import alarm_names
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
@@ -112,7 +112,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
     voters = observed.membership.voters
     findings = [
         has_leader(observed),
-        msgspec.structs.replace(all_healthy(observed), hint=Advice(see("doctor"))),
+        all_healthy(observed),
         finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint=see("doctor")),
         no_lock(observed, NO_NODE, lock_holder),
     ]

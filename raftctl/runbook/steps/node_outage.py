@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftctl.advice import Advice, Command
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
@@ -100,7 +100,8 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
 
 def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
     lacking, wanted = not_healthy(observed), "every member is up and has caught up"
-    return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, overridable=overridable)
+    hint = "" if overridable else see("doctor")  # without a hint, a refusal names the override
+    return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, hint=hint, overridable=overridable)
 
 
 def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
