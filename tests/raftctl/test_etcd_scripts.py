@@ -18,11 +18,15 @@ from raftctl.runbook.etcd.machine import Machine
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
 from tests.raftctl import fake_ssh
-from tests.raftctl.test_etcd_manifest import MEMBERS, pod
 
 pytestmark = pytest.mark.slow
 URL, OTHER_URL = "https://127.0.0.1:2380", "https://127.0.0.11:2380"
+MEMBERS = f"cp1={URL},cp2={OTHER_URL}"
 SESSION = SimpleNamespace(settings=SimpleNamespace(context=None))
+
+
+def pod(*options):
+    return {"spec": {"containers": [{"name": "etcd", "command": ["etcd", "--name=cp1", *options]}]}}
 
 
 @pytest.fixture(params=["systemd", "kubeadm", "docker"])
@@ -38,7 +42,7 @@ def manager(request, tmp_path, monkeypatch):
         monkeypatch.setenv(variable, str(tmp_path / name))
     texts = {
         "systemd": f'ETCD_NAME="cp1"\nETCD_INITIAL_ADVERTISE_PEER_URLS="{URL}"\n',
-        "kubeadm": yaml.safe_dump(pod(tmp_path, f"--initial-advertise-peer-urls={URL}")),
+        "kubeadm": yaml.safe_dump(pod(f"--initial-advertise-peer-urls={URL}")),
         "docker": f'IMAGE=etcd\nRUN_OPTIONS=\nETCD_OPTIONS="--name cp1 --initial-advertise-peer-urls {URL}"\n',
     }
     (tmp_path / request.param).write_text(texts[request.param])
@@ -106,6 +110,6 @@ def test_a_service_that_uses_discovery_is_restarted_but_not_rebuilt(manager, tmp
 
 def test_no_member_joins_with_discovery():
     with pytest.raises(CtlError, match="--discovery-endpoints"):
-        Manifest(yaml.safe_dump(pod("/", "--discovery-endpoints=a:1")).encode(), "etcd.yaml").joining(MEMBERS)
+        Manifest(yaml.safe_dump(pod("--discovery-endpoints=a:1")).encode(), "etcd.yaml").joining(MEMBERS)
     process = MemberProcess(["etcd", "--discovery-endpoints=a:1"], "/", {"ETCD_DISCOVERY_TOKEN": "t"})
     assert "discovery" not in repr(joining(process, MEMBERS)).lower()

@@ -9,12 +9,14 @@ import pytest
 from raftctl.advice import Command
 from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.etcd.restore import best_copy
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.identity import Identity
+from raftctl.client.etcd.numbering import Numbering
+from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import encode
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.membership import ExchangeState, await_listed, rules_to_remove
-from tests.raftctl.test_etcd_polling import client_of
-from tests.raftctl.test_runbook_drivers import polling
 
 pytestmark = pytest.mark.usefixtures("clock")
 STATE = ExchangeState(name="m5", old_id="5", new_id="6")
@@ -45,11 +47,16 @@ class Five:
 
 
 def run_on(cluster, meanwhile=lambda: None):
-    client, poll = client_of(cluster), polling(5, meanwhile)
+    """Return the part of a run that the steps use. A wait calls `meanwhile`, and has time for one more poll."""
+    poller = Poller(cluster, ["http://m1:2379"], Numbering({}, lambda _new: None), "cp", Identity(None))
+    client, has_time = EtcdClient(cluster, poller, request_timeout_s=1.0, poll_timeout_s=1.0), iter([True, False])
+
+    def again():
+        meanwhile()
+        return next(has_time)
+
     session = SimpleNamespace(etcd=client)
-    return SimpleNamespace(
-        client=client, session=session, poll=lambda seconds, **_: poll(seconds), has_begun=lambda _: False
-    )
+    return SimpleNamespace(client=client, session=session, poll=lambda *_, **__: again, has_begun=lambda _: False)
 
 
 @pytest.mark.parametrize(
@@ -77,4 +84,4 @@ def test_the_start_waits_for_every_peer_that_answers():
 
 @pytest.mark.parametrize(("version", "ahead", "best"), [("3.5.16", 2, 2), ("3.4.23", 2, 1), ("3.5.16", 0, 1)])
 def test_a_learner_is_the_survivor_if_it_is_ahead_and_sends_snapshots(version, ahead, best):
-    assert best_copy(client_of(Five(version, down=[3, 4, 5], learner=2, ahead=ahead)).observe()).node_id == best
+    assert best_copy(run_on(Five(version, down=[3, 4, 5], learner=2, ahead=ahead)).client.observe()).node_id == best
