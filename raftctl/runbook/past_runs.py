@@ -94,20 +94,25 @@ def not_taken_over(runs: Sequence[RunFile], past: Sequence[PastRun]) -> list[Run
 def why_too_soon(session: Session, observed: Observation, node: int | None) -> str:
     """Return why `doctor --fix` may not begin another rebuild of a node, or an empty string.
 
-    A cluster that refuses writes cannot record an attempt that was rolled back, so this machine's journals count too.
+    A cluster that refuses writes cannot record an attempt, so this machine's journals count too.
     """
     interval_s = session.flags.rebuild_interval_s
     try:
         attempts = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
     except CtlError as error:
         return f"it is unknown when node {node} was last rebuilt: {error.message}"
+    needed = f"node {node} needed a rebuild less than {human_seconds(interval_s)} ago, in"
     if attempts and ClusterClock(session.client).now() - attempts[-1].at < dt.timedelta(seconds=interval_s):
-        within = human_seconds(interval_s)
-        return f"node {node} needed a rebuild less than {within} ago, in {attempts[-1]}, so check its disk and memory first"
+        return f"{needed} {attempts[-1]}, so check its disk and memory first"
     for run in read_runs():
-        is_undone = (run.began.cluster_id, run.began.node, run.outcome) == (observed.cluster_id, node, "undone")
-        if is_undone and run.progress.facts.get("is_attempt") and 0 <= time.time() - run.path.stat().st_mtime < interval_s:
-            return f"run {run.run_id} failed to rebuild node {node} less than {human_seconds(interval_s)} ago"
+        is_of_node = (run.began.cluster_id, run.began.node) == (observed.cluster_id, node)
+        is_unrecorded = is_of_node and run.outcome in {"done", "undone"} and all(one.run != run.run_id for one in attempts)
+        if (
+            is_unrecorded
+            and run.progress.facts.get("is_attempt")
+            and abs(time.time() - run.path.stat().st_mtime) < interval_s
+        ):
+            return f"{needed} run {run.run_id}, so check its disk and memory first"
     return ""
 
 

@@ -79,8 +79,8 @@ def follow(cluster: EtcdCluster, trouble: Trouble, finding: dict) -> bool:
         return False
     for words in commands:
         result = wait_until(lambda words=words: run_once_settled(cluster, words), "etcd counts its members as active")
-        print(*words, result.returncode)  # noqa: T201
-        assert result.returncode == 0 or "but a write failed" in result.stderr, result
+        is_still_full = words == ["alarm", "clear"] and not finding["evidence"].startswith("nospace")
+        assert result.returncode == 0 or (is_still_full and "space exceeded" in result.stderr), result
     return bool(commands)
 
 
@@ -99,6 +99,8 @@ def test_the_advice_leads_to_a_cluster_that_takes_writes(tmp_path: Path, name: s
             damage(cluster, trouble.damaged)
         if trouble.is_full:
             cluster.fill_up()
+            for node in cluster.clients:  # the figures of a member count only what it has written to its file
+                assert cluster.ask(node, "Maintenance/Hash", wait_s=DEADLINE_S)
         if trouble.blamed:
             cluster.raise_alarm(cluster.ids()[trouble.blamed])
         if trouble.dead:

@@ -149,6 +149,11 @@ def rebuilt_before(cluster, raftctl):
     cluster.damage(3)
 
 
+def rebuilt_without_a_record(cluster, raftctl):
+    rebuilt_before(cluster, raftctl)
+    del cluster.keys[PAST_RUNS_KEY]
+
+
 def by_a_person(cluster, raftctl):
     cluster.damage(3)
     raftctl.config.write_text(f'{raftctl.config.read_text()}[contexts.demo.nodes.3]\ndriver = "manual"\n')
@@ -159,7 +164,8 @@ def by_a_person(cluster, raftctl):
     [
         (no_quorum, 11, "no quorum"),
         (failed_before, 10, "its disk"),
-        (failed_without_a_record, 10, "failed to rebuild"),
+        (failed_without_a_record, 10, "its disk"),
+        (rebuilt_without_a_record, 10, "its disk"),
         (rebuilt_before, 10, "its disk"),
         (by_a_person, 10, "operator"),
     ],
