@@ -122,6 +122,8 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
     # A compaction may have to wait for these alarms, and etcd raises `nospace` again by itself.
     blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
+    free = Advice(Command("compact", upto=revision), "then", Command("defragment"))
+    more = "if that frees too little, delete keys and repeat both commands"
     return Action(
         name="clear_alarms",
         what=f"clear the alarms of cluster {observed.cluster}",
@@ -139,13 +141,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
                 not full or blocks_compaction,
                 listed(full) if full else "every member has enough free quota",
                 f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
-                hint=Advice(
-                    Command("compact", upto=revision),
-                    "then",
-                    Command("defragment"),
-                    "if that frees too little, delete keys and repeat both commands",
-                    "or restart the members with a larger --quota-backend-bytes",
-                ),
+                hint=Advice(free, more, "or restart the members with a larger --quota-backend-bytes"),
             ),
             _has_equal_data(client, observed),
         ],

@@ -266,12 +266,8 @@ def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
     if often := [(up_s, changes) for up_s, changes in seen if changes >= most * max(1.0, up_s / period_s)]:
         up_s, changes = min(often)
         evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
-        fix = Advice(
-            "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets",
-            "to see each change",
-            Command("watch"),
-        )
-        yield Diagnosis(Severity.WARN, evidence, fix)
+        causes = "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets"
+        yield Diagnosis(Severity.WARN, evidence, Advice(causes, "to see each change", Command("watch")))
 
 
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:

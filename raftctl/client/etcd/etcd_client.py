@@ -139,6 +139,7 @@ class EtcdClient:
             indexes = {index for one in known for index in (one.applied, one.committed) if len(known) == len(nodes)}
             return indexes, min((one.header.revision for one in known), default=0)
 
+        found: dict[int, DigestReply | CtlError] = {}
         asks_present = False
         for attempt in range(_TRIES_MAX):
             indexes, lowest = positions()

@@ -81,14 +81,12 @@ class Identity:
         before, revision = self.known, max(revisions.values(), default=0)
         reached = sorted(revisions.get(voter, 0) for voter in peers)[-majority(len(peers))] if peers else 0
         has_members = 2 * sum(urls in peers.values() for urls in before.peers.values()) > len(before.peers)
-        if (is_latest and revision < before.revision) or (
-            before.went_back and not (has_members and revision >= before.revision)
-        ):
+        has_recovered = has_members and revision >= before.revision
+        if (is_latest and revision < before.revision) or (before.went_back and not has_recovered):
             known = msgspec.structs.replace(before, went_back=True)
         else:
-            known = KnownCluster(
-                self.id, self._context or self.id, dict(nodes), "", dict(peers), max(reached, before.revision)
-            )
+            highest = max(reached, before.revision)
+            known = KnownCluster(self.id, self._context or self.id, dict(nodes), "", dict(peers), highest)
         self.urls, self.is_in_use, self._known = tuple({**nodes, **known.nodes}), True, known
         is_due = time.monotonic() >= self._remember_at or known != msgspec.structs.replace(before, revision=known.revision)
         if self._context is not None and is_due:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -190,19 +190,16 @@ class Poller:
 
     def _row(self, member: Member, reply: Reply | None, failed: Mapping[str, NodeError], view: _View) -> NodeReport:
         number = view.numbers[member.id]
-        address = view.membership.nodes[number]
         if reply is None:
             silent = {host_and_port(url): error for url, error in failed.items()}
             error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
             never = NodeError("not_started", "was added, but has never started", for_unstarted(number, member))
             error = error or (never if not member.name else NodeError("unreachable", "another member answers at its URL"))
-            return NodeReport(
-                node_id=number, management=address.management, raft=address.raft, name=member.name, error=error
-            )
+            return view.row(member, view.membership.nodes[number].management, error=error)
         status = self._status(member, reply.status, view)
         document = msgspec.to_builtins(status, str_keys=True)
         raw = {"engine": "etcd"} | {key: document[key] for key in _REPORTED if document[key] is not None}
-        return NodeReport(node_id=number, management=reply.url, raft=address.raft, name=member.name, status=status, raw=raw)
+        return view.row(member, reply.url, status=status, raw=raw)
 
     def _status(self, member: Member, reported: Status, view: _View) -> models.NodeStatus:
         leader = view.numbers.get(reported.leader)
@@ -255,6 +252,10 @@ class _View(msgspec.Struct, frozen=True):
     answering: frozenset[int]
     alarm_source: int | None
 
+    def row(self, member: Member, url: str, **fields: Any) -> NodeReport:
+        node = self.numbers[member.id]
+        return NodeReport(node_id=node, management=url, raft=self.membership.nodes[node].raft, name=member.name, **fields)
+
 
 def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int, int]) -> _View:
     membership = models.Membership(
@@ -295,12 +296,8 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
     rebuild = Command("rejoin-node", node)
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
     lost = "" if is_empty else "anything that clients wrote to this member is not in the cluster"
-    error = NodeError(
-        "other_cluster", "has started without its data, and answers as a cluster of its own", Advice(advice, lost)
-    )
-    return NodeReport(
-        node_id=node, management=reply.url, raft=view.membership.nodes[node].raft, name=member.name, error=error
-    )
+    detail = "has started without its data, and answers as a cluster of its own"
+    return view.row(member, reply.url, error=NodeError("other_cluster", detail, Advice(advice, lost)))
 
 
 def _unlisted(reply: Reply) -> NodeReport:
