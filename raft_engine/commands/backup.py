@@ -16,6 +16,7 @@ from typing import Final
 from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.messages import say, say_left_out
+from raft_engine.commands.options import add_flag
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
@@ -31,11 +32,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "directory", type=written_path, metavar="DIR", help="data directory, or one of its retired-… directories"
     )
     command.add_argument("file", type=_new_file, metavar="FILE", help="the backup file to create")
-    command.add_argument(
-        "--skip-damaged",
-        action="store_true",
-        help="save the intact keys of a damaged database, list the others, and exit with 14",
-    )
+    add_flag(command, "--skip-damaged", "save the intact keys of a damaged database, list the others, and exit with 14")
 
 
 def _new_file(text: str) -> str:
@@ -67,11 +64,8 @@ def run(options: argparse.Namespace) -> int:
         raise NoSuchDirectory("the directory of the backup file does not exist", path=str(place))
     holder = holder_of(directory)
     if holder is not None:
-        raise DirectoryLocked(
-            f"process {holder} has this data directory open",
-            path=str(directory),
-            hint="stop the node first, or save its data with: raftctl backup save FILE --stale --node N",
-        )
+        hint = "stop the node first, or save its data with: raftctl backup save FILE --stale --node N"
+        raise DirectoryLocked(f"process {holder} has this data directory open", path=str(directory), hint=hint)
     with disk_errors("saving a backup", Path(options.file)):
         saved = save_offline(directory, Path(options.file), skip_damaged=options.skip_damaged)
     for problem in saved.problems:

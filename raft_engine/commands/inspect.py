@@ -24,6 +24,7 @@ from raft_engine.commands.entries import entry_range, entry_report
 from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
 from raft_engine.commands.export import Exported, export
 from raft_engine.commands.messages import say
+from raft_engine.commands.options import add_option
 from raft_engine.commands.path_arguments import file_or_pipe
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.commands.wipe import add_directory
@@ -47,19 +48,11 @@ _STDOUT: Final = "-"
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
-    command.add_argument("-o", "--output", default="text", choices=["text", "json"], help="default: text")
-    command.add_argument(
-        "--entries",
-        type=entry_range,
-        metavar="A..B",
-        help="also list this inclusive range of log entries: 1100..1180, 1100.., 1180",
-    )
-    command.add_argument(
-        "--export",
-        type=file_or_pipe,
-        metavar="FILE",
-        help="also write the snapshot and the entries to a new file as JSON lines (- prints them instead of the report)",
-    )
+    add_option(command, "-o --output", "default: text", default="text", choices=["text", "json"])
+    text = "also list this inclusive range of log entries: 1100..1180, 1100.., 1180"
+    add_option(command, "--entries A..B", text, type=entry_range)
+    text = "also write the snapshot and the entries to a new file as JSON lines (- prints them instead of the report)"
+    add_option(command, "--export FILE", text, type=file_or_pipe)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -13,6 +13,7 @@ from typing import Final
 
 from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
+from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.node_config import load_node_config
 
@@ -23,9 +24,9 @@ _HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
 
 def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument("directory", type=written_path, metavar="DIR", help="the node's directory, such as orders-1")
-    command.add_argument("--dry-run", action="store_true", help="list the changes, and make none")
-    command.add_argument("--allow-revoked", action="store_true", help="install credentials that were removed earlier")
-    command.add_argument("-o", "--output", default="text", choices=["text", "json"], help="default: text")
+    add_flag(command, "--dry-run", "list the changes, and make none")
+    add_flag(command, "--allow-revoked", "install credentials that were removed earlier")
+    add_option(command, "-o --output", "default: text", default="text", choices=["text", "json"])
 
 
 def run(options: argparse.Namespace) -> int:

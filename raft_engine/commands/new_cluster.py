@@ -23,6 +23,7 @@ from typing import Final
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.messages import say, say_left_out
+from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import add_config
 from raft_engine.commands.wipe import not_confirmed, said_yes
@@ -62,31 +63,15 @@ _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
     what = command.add_mutually_exclusive_group(required=True)
-    what.add_argument(
-        "--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup (- reads standard input)"
+    add_option(what, "--from FILE", "start from this backup (- reads standard input)", dest="backup", type=file_or_pipe)
+    text = "carry out this plan, which raftctl recover plan wrote (- reads standard input)"
+    add_option(what, "--plan FILE", text, type=written_path)
+    add_option(what, "--join CLUSTER_ID", "move the old data aside, and wait to be added to the cluster with this id")
+    add_option(command, "--state-machine MODULE:CLASS", "the replicated class, if the node runs with serve --state-machine")
+    add_flag(
+        command, "--replace", "with --from: stop the old cluster's nodes if they return (by default both clusters may run)"
     )
-    what.add_argument(
-        "--plan",
-        type=written_path,
-        metavar="FILE",
-        help="carry out this plan, which raftctl recover plan wrote (- reads standard input)",
-    )
-    what.add_argument(
-        "--join", metavar="CLUSTER_ID", help="move the old data aside, and wait to be added to the cluster with this id"
-    )
-    command.add_argument(
-        "--state-machine", metavar="MODULE:CLASS", help="the replicated class, if the node runs with serve --state-machine"
-    )
-    command.add_argument(
-        "--replace",
-        action="store_true",
-        help="with --from: stop the old cluster's nodes if they return (by default both clusters may run)",
-    )
-    command.add_argument(
-        "--confirm",
-        metavar="CLUSTER",
-        help="the cluster's name, to confirm without a terminal if there is old data",
-    )
+    add_option(command, "--confirm CLUSTER", "the cluster's name, to confirm without a terminal if there is old data")
 
 
 def check_usage(options: argparse.Namespace) -> str | None:

@@ -19,6 +19,7 @@ from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit
 from raft_engine.commands.logs import FORMATS, log_failure, log_to_stderr
 from raft_engine.commands.messages import say
 from raft_engine.commands.open_files import allow_open_files
+from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.signals import defer_hangup, had_hangup
@@ -36,36 +37,25 @@ _DISK_FULL: Final = ("ENOSPC", "EDQUOT", "SQLITE_FULL")
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
-    command.add_argument(
-        "--state-machine",
-        metavar="MODULE:CLASS",
-        help="serve this class instead of the key-value store (Shared provides counters, queues and locks)",
-    )
-    command.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"], help="default: info")
-    command.add_argument(
-        "--log-format", default="text", choices=FORMATS, help="json writes one object per line (default: text)"
-    )
-    command.add_argument(
-        "--stopped",
-        action="store_true",
-        help="serve the HTTP API without starting the engine, so that raftctl rejoin-node can rebuild a damaged log",
-    )
-    command.add_argument(
-        "--exit-on-failure",
-        action="store_true",
-        help="exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up)",
-    )
-    command.add_argument(
+    text = "serve this class instead of the key-value store (Shared provides counters, queues and locks)"
+    add_option(command, "--state-machine MODULE:CLASS", text)
+    add_option(command, "--log-level", "default: info", default="info", choices=["debug", "info", "warning", "error"])
+    add_option(command, "--log-format", "json writes one object per line (default: text)", default="text", choices=FORMATS)
+    text = "serve the HTTP API without starting the engine, so that raftctl rejoin-node can rebuild a damaged log"
+    add_flag(command, "--stopped", text)
+    text = "exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up)"
+    add_flag(command, "--exit-on-failure", text)
+    add_flag(
+        command,
         "--stay-on-damage",
-        action="store_true",
-        default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") == "1",
-        help="if damage or a failing disk keeps the engine from starting, serve the HTTP API instead of exiting, "
+        "if damage or a failing disk keeps the engine from starting, serve the HTTP API instead of exiting, "
         "so that raftctl can rebuild the node (also: RAFT_ENGINE_STAY_ON_DAMAGE=1)",
+        default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") == "1",
     )
 
 
 def add_config(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--config", required=True, type=written_path, metavar="FILE", help="the node's node.toml")
+    add_option(command, "--config FILE", "the node's node.toml", required=True, type=written_path)
 
 
 def run(options: argparse.Namespace) -> int:

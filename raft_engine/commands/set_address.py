@@ -10,6 +10,7 @@ from typing import Final
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
+from raft_engine.commands.options import add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.wipe import stopped_directory, whose
 from raft_engine.errors import ConfigError
@@ -24,16 +25,10 @@ SUMMARY: Final = "Change member addresses on a stopped node, when the cluster ha
 
 def add_options(command: argparse.ArgumentParser) -> None:
     node = command.add_mutually_exclusive_group(required=True)
-    node.add_argument("--config", type=written_path, metavar="FILE", help="the node's node.toml")
-    node.add_argument(
-        "--directory", type=written_path, metavar="DIR", help="the data directory, if the node has no node.toml"
-    )
-    command.add_argument(
-        "members",
-        nargs="+",
-        metavar="ID=RAFT,URL",
-        help="the id, the new raft address and the management URL of each member that has moved",
-    )
+    add_option(node, "--config FILE", "the node's node.toml", type=written_path)
+    add_option(node, "--directory DIR", "the data directory, if the node has no node.toml", type=written_path)
+    text = "the id, the new raft address and the management URL of each member that has moved"
+    command.add_argument("members", nargs="+", metavar="ID=RAFT,URL", help=text)
 
 
 def run(options: argparse.Namespace) -> int:

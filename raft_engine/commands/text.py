@@ -153,14 +153,12 @@ def _state_machine(state_machine: Report | None, unverified: list[str]) -> list[
     return [_row("state machine", f"applied {applied}, {keys}, {size}")]
 
 
+def _retired_directory(found: Report) -> str:
+    return f"{found['name']}, {human_bytes(found['size_bytes'])}" + (f": {found['reason']}" if found["reason"] else "")
+
+
 def _retired(retired: list[Report]) -> list[str]:
-    return [
-        _row(
-            "retired",
-            f"{each['name']}, {human_bytes(each['size_bytes'])}" + (f": {each['reason']}" if each["reason"] else ""),
-        )
-        for each in retired
-    ]
+    return [_row("retired", _retired_directory(each)) for each in retired]
 
 
 def _verdict(report: Report) -> list[str]:

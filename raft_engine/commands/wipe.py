@@ -23,6 +23,7 @@ import msgspec
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE, SAID_NO, USAGE
 from raft_engine.commands.messages import say
+from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.common.recovery_plan import EntryId
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
@@ -43,33 +44,20 @@ _LOG_ID: Final = re.compile(r"T(\d+)-N(\d+)\.(\d+)")
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
-    command.add_argument(
-        "--recover-until",
-        type=_log_id,
-        metavar="LOG_ID",
-        help="the log_id that POST /v1/barrier returned, as T5-N1.1180 or as JSON",
+    text = "the log_id that POST /v1/barrier returned, as T5-N1.1180 or as JSON"
+    add_option(command, "--recover-until LOG_ID", text, type=_log_id)
+    add_option(
+        command, "--reason", "the reason for the wipe, which the node's status will show", default="wiped with raft-engine"
     )
-    command.add_argument(
-        "--reason", default="wiped with raft-engine", help="the reason for the wipe, which the node's status will show"
-    )
-    command.add_argument(
-        "--expect-boot",
-        type=int,
-        metavar="N",
-        help="refuse if the node has started again since its boot counter was N",
-    )
+    add_option(command, "--expect-boot N", "refuse if the node has started again since its boot counter was N", type=int)
     add_confirm(command)
-    command.add_argument("--dry-run", action="store_true", help="show what would be done, and change nothing")
+    add_flag(command, "--dry-run", "show what would be done, and change nothing")
 
 
 def add_restore_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
-    command.add_argument(
-        "--retired",
-        required=True,
-        metavar="NAME",
-        help="the directory that wipe or new-cluster printed, such as retired-20260102T030405Z",
-    )
+    text = "the directory that wipe or new-cluster printed, such as retired-20260102T030405Z"
+    add_option(command, "--retired NAME", text, required=True)
     add_confirm(command)
 
 
@@ -77,15 +65,11 @@ def add_directory(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "directory", nargs="?", type=written_path, metavar="DIR", help="the data directory, unless --config is given"
     )
-    command.add_argument(
-        "--config", type=written_path, metavar="FILE", help="the node's node.toml, which names the directory"
-    )
+    add_option(command, "--config FILE", "the node's node.toml, which names the directory", type=written_path)
 
 
 def add_confirm(command: argparse.ArgumentParser) -> None:
-    command.add_argument(
-        "--confirm", metavar="CLUSTER", help="the cluster's name, to confirm without a terminal if DIR is given"
-    )
+    add_option(command, "--confirm CLUSTER", "the cluster's name, to confirm without a terminal if DIR is given")
 
 
 def _log_id(text: str) -> LogId:
