@@ -223,11 +223,8 @@ class Writes(Requests):
             self._check_data(data)
             self._home.loop.call_soon_threadsafe(self._loop.write, data, _ignore)
         elif self.submit_write(data, _ignore) == NO_TICKET:
-            raise Overloaded(
-                Refusal(
-                    RefusalCode.OVERLOADED, "too many requests are waiting; nothing was accepted", hint="try again later"
-                )
-            )
+            detail = "too many requests are waiting; nothing was accepted"
+            raise Overloaded(Refusal(RefusalCode.OVERLOADED, detail, hint="try again later"))
 
     async def client_write_many(
         self, datas: Sequence[bytes], *, timeout_s: float | None = 10

@@ -109,11 +109,7 @@ def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
     remembered = sum(1 for _ in view.remembered())
     view.check_structure()
     progress(meta.key_count, meta.key_count)
-    return {
-        "keys": meta.key_count,
-        "data_bytes": meta.data_bytes,
-        "idempotency_keys": remembered,
-    }
+    return {"keys": meta.key_count, "data_bytes": meta.data_bytes, "idempotency_keys": remembered}
 
 
 @contextmanager

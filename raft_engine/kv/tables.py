@@ -240,16 +240,8 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
 
 def write_meta(connection: apsw.Connection, meta: Meta) -> None:
     applied = meta.applied
-    fields = [
-        meta.format,
-        applied.term,
-        applied.node_id,
-        applied.index,
-        meta.key_count,
-        meta.data_bytes,
-        meta.window_from,
-        meta.window_to,
-    ]
+    log_id = (applied.term, applied.node_id, applied.index)
+    fields = [meta.format, *log_id, meta.key_count, meta.data_bytes, meta.window_from, meta.window_to]
     row = (1, *fields, _fields_crc(fields), *(() if meta.format == UNCHECKED_FORMAT else (meta.cluster_id,)))
     connection.execute(f"REPLACE INTO meta VALUES ({', '.join('?' * len(row))})", row)  # noqa: S608 (placeholders only)
 
@@ -293,13 +285,8 @@ def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) 
 def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
     known = numbered.known
     result = _encode_result(known.result)
-    return (
-        numbered.number,
-        known.key,
-        known.fingerprint,
-        result,
-        item_crc(known.key + known.fingerprint, result, numbered.number),
-    )
+    crc = item_crc(known.key + known.fingerprint, result, numbered.number)
+    return numbered.number, known.key, known.fingerprint, result, crc
 
 
 def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -> Numbered:

@@ -133,14 +133,9 @@ class BootstrapResponder:
 
     def _reply(self, error: str = "") -> BootstrapReply:
         identity = self.identity()
-        return BootstrapReply(
-            identity.node_id,
-            identity.incarnation,
-            bootstrap_state(identity),
-            identity.cluster_id,
-            identity.membership if identity.bootstrap_state is not BootstrapState.BLANK else None,
-            error,
-        )
+        first = identity.membership if identity.bootstrap_state is not BootstrapState.BLANK else None
+        state = bootstrap_state(identity)
+        return BootstrapReply(identity.node_id, identity.incarnation, state, identity.cluster_id, first, error)
 
 
 def waits_to_join(identity: Identity) -> bool:
@@ -189,11 +184,8 @@ def started_without(me: BootstrapReply, replies: Mapping[NodeId, BootstrapReply]
     incarnation of `me`.
     """
     own = PeerId(me.node_id, me.incarnation)
-    return [
-        node_id
-        for node_id, reply in sorted(replies.items())
-        if reply.state is BootstrapState.STARTED and (reply.membership is None or not reply.membership.is_voter(own))
-    ]
+    firsts = {node_id: replies[node_id].membership for node_id in _started(replies)}
+    return sorted(node_id for node_id, first in firsts.items() if first is None or not first.is_voter(own))
 
 
 async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
@@ -208,13 +200,8 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
         return
     members = identity.membership.nodes
     replies = await _ask_all(members, BootstrapQuery(cluster), ask)
-    started = [
-        node_id
-        for node_id, reply in replies.items()
-        if isinstance(reply, BootstrapReply)
-        and reply.state is BootstrapState.STARTED
-        and reply.cluster_id == identity.cluster_id
-    ]
+    known = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
+    started = [node_id for node_id in _started(known) if known[node_id].cluster_id == identity.cluster_id]
     if started:
         detail = f"{names(started)} already started in this cluster"
         raise NotAllowed(detail, "to finish forming the cluster, repeat init with the same members")
@@ -258,7 +245,7 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
     if not begun:
         peers = [PeerId(node_id, reply.incarnation) for node_id, reply in replies.items()]
         return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members))
-    started = sorted(node_id for node_id, reply in begun.items() if reply.state is BootstrapState.STARTED)
+    started = sorted(_started(begun))
     first = begun[started[0]] if started else next(iter(begun.values()))
     same_attempt = all(reply.cluster_id == first.cluster_id for reply in begun.values())
     if same_attempt and len(started) < len(members) and _is_of(first.membership, replies, members):
@@ -309,11 +296,8 @@ async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Memb
     if len(others) - len(refusals) + 1 >= quorum:
         refusals |= _refusals(await _ask_all({me: membership.nodes[me]}, request, ask))
     if refusals:
-        raise InitializeError(
-            "member_unreachable",
-            f"all members are prepared, but some could not be started: {_each(refusals)}",
-            "repeat init with the same members",
-        )
+        detail = f"all members are prepared, but some could not be started: {_each(refusals)}"
+        raise InitializeError("member_unreachable", detail, "repeat init with the same members")
 
 
 async def _ask_all(
@@ -330,6 +314,10 @@ async def _ask_all(
 
     replies = await asyncio.gather(*(one(node_id, address.raft) for node_id, address in members.items()))
     return dict(zip(members, replies, strict=True))
+
+
+def _started(replies: Mapping[NodeId, BootstrapReply]) -> list[NodeId]:
+    return [node_id for node_id, reply in replies.items() if reply.state is BootstrapState.STARTED]
 
 
 def _refusals(replies: Mapping[NodeId, BootstrapReply | TransportError]) -> dict[NodeId, str]:

@@ -227,15 +227,9 @@ class CopiedDirectory:
         round began.
         """
         identity = self._data_dir.identity
-        return judge(
-            self.me,
-            HardState(seen.vote, seen.recovery),
-            seen.last_log,
-            self.known(seen),
-            identity.boots,
-            answers,
-            was_running=identity.copied is Copied.RUNNING,
-        )
+        stored = HardState(seen.vote, seen.recovery)
+        was_running = identity.copied is Copied.RUNNING
+        return judge(self.me, stored, seen.last_log, self.known(seen), identity.boots, answers, was_running=was_running)
 
     async def _ask_one(self, peer: PeerId, address: str, claims: Boot | None) -> Recollection | None:
         try:

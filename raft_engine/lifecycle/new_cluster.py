@@ -284,13 +284,8 @@ def follow_plan(
     chosen = plan.survivor(plan.chosen)
     assert chosen is not None, "the chosen node is a survivor"
     last = LogId(Term(chosen.last.term), NodeId(chosen.last.node_id), LogIndex(chosen.last.index))
-    new = Identity(
-        site.cluster,
-        site.node_id,
-        new_incarnation(_FILES),
-        cluster_id=plan.new_cluster_id,
-        replaces=(*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots, last)),
-    )
+    replaces = (*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots, last))
+    new = Identity(site.cluster, site.node_id, new_incarnation(_FILES), cluster_id=plan.new_cluster_id, replaces=replaces)
     if site.node_id != plan.chosen:
         return join_cluster(site.directory, new, _FILES)
     finish_interrupted(site.directory, _FILES)

@@ -70,11 +70,8 @@ class Context:
         if fatal is not None:
             raise ProblemError("fatal", fatal, hint=FAILURE_HINT)
         if raft is None:
-            raise ProblemError(
-                "raft_stopped",
-                f"the Raft engine of node {self.node.node_id} is stopped",
-                hint="POST /v1/node/start-raft starts it",
-            )
+            detail = f"the Raft engine of node {self.node.node_id} is stopped"
+            raise ProblemError("raft_stopped", detail, hint="POST /v1/node/start-raft starts it")
         return raft
 
     def admit(self, scope: Scope, needed: Role) -> Caller:

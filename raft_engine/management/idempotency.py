@@ -47,11 +47,8 @@ class Replays:
             self._running[key] = fingerprint
             return None
         if known != fingerprint:
-            raise ProblemError(
-                "idempotency_key_reused",
-                "this Idempotency-Key was used with another request",
-                hint="use a new key for each new request",
-            )
+            detail = "this Idempotency-Key was used with another request"
+            raise ProblemError("idempotency_key_reused", detail, hint="use a new key for each new request")
         if reply is None:
             raise ProblemError("idempotency_key_in_use", "the first request with this Idempotency-Key is still in progress")
         self._replies.move_to_end(key)

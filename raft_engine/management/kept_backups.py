@@ -132,11 +132,8 @@ class KeptBackups:
         """
         before = self._kept
         if before is not None and not before.is_over and before.idle_s < RESUMED_WITHIN_S:
-            raise ProblemError(
-                "busy",
-                f"backup {before.id} is being created or read",
-                hint=f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after the last request for that backup",
-            )
+            hint = f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after the last request for that backup"
+            raise ProblemError("busy", f"backup {before.id} is being created or read", hint=hint)
         self._kept = kept = KeptBackup(make)
         if self._looking is None:
             self._looking = asyncio.create_task(self._expire_idle(), name="backups")

@@ -188,11 +188,8 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
             continue
         name = unescape(raw_name.replace(b"+", b" "), "the query").decode("utf-8", "replace")
         if name not in known:
-            raise ProblemError(
-                "unknown_parameter",
-                f"{printable(name)} is not a query parameter of this path",
-                hint=f"known: {', '.join(sorted(known))}" if known else "this path takes no query parameters",
-            )
+            hint = f"known: {', '.join(sorted(known))}" if known else "this path takes no query parameters"
+            raise ProblemError("unknown_parameter", f"{printable(name)} is not a query parameter of this path", hint=hint)
         if name in values:
             raise malformed(f"the query parameter {name} is repeated")
         values[name] = unescape(raw_value.replace(b"+", b" "), f"the query parameter {name}")
@@ -354,11 +351,8 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
     if body or fields.content_type is not None:
         found = media_type(fields)
         if found != JSON:
-            raise ProblemError(
-                "unsupported_media_type",
-                f"the content type is {printable(found.decode('latin-1')) if found else 'missing'}",
-                hint="send the header Content-Type: application/json",
-            )
+            detail = f"the content type is {printable(found.decode('latin-1')) if found else 'missing'}"
+            raise ProblemError("unsupported_media_type", detail, hint="send the header Content-Type: application/json")
     try:
         return decoder.decode(body or b"{}")
     except UNREADABLE as error:

@@ -64,20 +64,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--seeds", type=parse_seeds, metavar="A..B", help="inclusive; default 1..100")
     add("--seconds", type=float, default=20.0, help="virtual seconds of faults per seed (default 20)")
     add("--nodes", type=int, help="size of every cluster; default: chosen per seed")
-    add(
-        "--profile",
-        "--weather",
-        choices=FAULT_PROFILES,
-        default="any",
-        help="rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn",
-    )
-    add(
-        "--rejoins",
-        type=int,
-        default=0,
-        metavar="N",
-        help="use the fault profile `rejoins` until N nodes have returned, some in each way",
-    )
+    text = "rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn"
+    add("--profile", "--weather", choices=FAULT_PROFILES, default="any", help=text)
+    text = "use the fault profile `rejoins` until N nodes have returned, some in each way"
+    add("--rejoins", type=int, default=0, metavar="N", help=text)
     add("--hours", type=float, help="run new seeds for this many hours of real time")
     add("--jobs", type=int, default=1, help="processes that run seeds (default 1)")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")

@@ -210,11 +210,8 @@ class NodeTls:
             return None
         own = None if self.loaded is None else self.loaded.own
         if isinstance(error, PlaintextError):
-            why = Explanation(
-                "plaintext",
-                f"{other} does not use TLS",
-                "enable TLS on that node too, or also accept plaintext with tls.mode",
-            )
+            hint = "enable TLS on that node too, or also accept plaintext with tls.mode"
+            why = Explanation("plaintext", f"{other} does not use TLS", hint)
         else:
             why = explain(error, other, own=own)
         self.refused[port, why.reason] += 1

@@ -147,11 +147,8 @@ class Link:
             for failed in [connection for connection, made in self._dialed.items() if made is dialed]:
                 del self._dialed[failed]  # the event loop makes protocols that are never connected
             raise
-        timer = loop.call_later(
-            HELLO_TIMEOUT_S,
-            connection.abort_unless_established,
-            f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s",
-        )
+        late = f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s"
+        timer = loop.call_later(HELLO_TIMEOUT_S, connection.abort_unless_established, late)
         dialed.settled.add_done_callback(lambda _: timer.cancel())
         connection.send(handshake)
         return dialed

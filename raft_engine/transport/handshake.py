@@ -229,16 +229,8 @@ class Identity:
 
     def welcome(self) -> Welcome:
         boots, kind = self.boots, self.kind.announced if self.kind else ""
-        return Welcome(
-            WIRE_VERSION,
-            self.cluster,
-            self.cluster_id(),
-            *self.me,
-            boots.mine,
-            self.replaces(),
-            boots.is_unconfirmed(),
-            kind,
-        )
+        names = (self.cluster, self.cluster_id())
+        return Welcome(WIRE_VERSION, *names, *self.me, boots.mine, self.replaces(), boots.is_unconfirmed(), kind)
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:
         """Return why `other` does not belong to this cluster, or an empty string if it does.

@@ -116,11 +116,8 @@ _decoder = msgspec.msgpack.Decoder(Membership)
 
 def encode_membership(membership: Membership) -> bytes:
     """Return the data of a membership entry; equal memberships give equal bytes."""
-    ordered = Membership(
-        tuple(dict(sorted(config.items())) for config in membership.configs),
-        dict(sorted(membership.learners.items())),
-        dict(sorted(membership.nodes.items())),
-    )
+    configs = tuple(dict(sorted(config.items())) for config in membership.configs)
+    ordered = Membership(configs, dict(sorted(membership.learners.items())), dict(sorted(membership.nodes.items())))
     return _encoder.encode(ordered)
 
 

@@ -43,12 +43,9 @@ routes: Final = Routes()
     ),
 )
 async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
-    outcome = await call.context.raft().barrier(
-        frozenset(NodeId(node_id) for node_id in body.exclude),
-        marker=MARK_DATA if body.digest else b"",
-        wait_s=call.wait_s,
-        expect=call.expect,
-    )
+    exclude = frozenset(NodeId(node_id) for node_id in body.exclude)
+    marker = MARK_DATA if body.digest else b""
+    outcome = await call.context.raft().barrier(exclude, marker=marker, wait_s=call.wait_s, expect=call.expect)
     return json_reply(barrier_reply(outcome))
 
 

@@ -79,11 +79,8 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
     membership = metrics_of(call.context.node).membership.membership
     incarnations = {voter.incarnation for voter in membership.voters() if voter.node_id == peer.node_id}
     if incarnations and peer.incarnation not in incarnations:
-        raise ProblemError(
-            "another_life",
-            f"node {peer.node_id} is a voter, but another incarnation of it answers: its data is lost",
-            hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id)),
-        )
+        detail = f"node {peer.node_id} is a voter, but another incarnation of it answers: its data is lost"
+        raise ProblemError("another_life", detail, hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id)))
 
 
 @routes.action(

@@ -36,9 +36,6 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
         if last and int(last) < begin:
             return None  # the range is invalid, so it is ignored
     if begin >= end:
-        raise ProblemError(
-            "range_not_satisfiable",
-            f"the range starts at byte {begin}, but there are only {size} bytes",
-            headers=((b"content-range", b"bytes */%d" % size),),
-        )
+        detail = f"the range starts at byte {begin}, but there are only {size} bytes"
+        raise ProblemError("range_not_satisfiable", detail, headers=((b"content-range", b"bytes */%d" % size),))
     return range(begin, end)

@@ -449,29 +449,20 @@ class DataDir:
             return
         has_voted = has_hard_state and read_hard_state(self.path, self._files)[0] != HardState()
         if has_voted or segment_paths(self.path / LOG_DIRECTORY, self._files):
-            raise Damaged(
-                f"{IDENTITY_NAME} is missing, but the directory still has a node's vote or log",
-                path=str(self.path),
-                hint=NEW_INCARNATION_HINT,
-            )
+            message = f"{IDENTITY_NAME} is missing, but the directory still has a node's vote or log"
+            raise Damaged(message, path=str(self.path), hint=NEW_INCARNATION_HINT)
         HardStateFile(self.path, self._files).close()
         self._files.fsync_dir(self.path)  # a killed start may have left the name unsynced
 
     def _check_log_is_there(self) -> None:
         if self._identity.log_created and not self._files.exists(self.path / LOG_DIRECTORY / MARKS_NAME):
-            raise Damaged(
-                "the log is missing: entries that this node acknowledged are lost",
-                path=str(self.path / LOG_DIRECTORY),
-                hint=REBUILD_NODE_HINT,
-            )
+            message = "the log is missing: entries that this node acknowledged are lost"
+            raise Damaged(message, path=str(self.path / LOG_DIRECTORY), hint=REBUILD_NODE_HINT)
 
     def _check_snapshot_covers_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
         purged = log.state().purged
         newest = snapshots.newest()
         covered = newest.last_log_id.index if newest is not None else 0
         if purged.index > covered:
-            raise Damaged(
-                f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}",
-                path=str(snapshots.directory),
-                hint=REBUILD_NODE_HINT,
-            )
+            message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
+            raise Damaged(message, path=str(snapshots.directory), hint=REBUILD_NODE_HINT)

@@ -85,11 +85,8 @@ def check_private(directory: Path, files: Files) -> int:
 
 
 def _open_to_others(directory: Path, mode: int) -> WrongDirectory:
-    return WrongDirectory(
-        f"other users can access the data directory (mode {stat.S_IMODE(mode):04o})",
-        path=str(directory),
-        hint=f"chmod 700 {quote(str(directory))}",
-    )
+    message = f"other users can access the data directory (mode {stat.S_IMODE(mode):04o})"
+    return WrongDirectory(message, path=str(directory), hint=f"chmod 700 {quote(str(directory))}")
 
 
 def _make_name_durable(directory: Path, files: Files) -> None:

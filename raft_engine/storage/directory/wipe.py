@@ -282,11 +282,8 @@ def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
         return
     stored = _kept(path, files)[1]
     if stored.retired and read_generation(path, files) == stored.retired:
-        raise StorageError(
-            "the retired data was moved back already: its log is in place",
-            path=str(path),
-            hint="start the node: it continues with that log, and recovers until it holds the barrier",
-        )
+        hint = "start the node: it continues with that log, and recovers until it holds the barrier"
+        raise StorageError("the retired data was moved back already: its log is in place", path=str(path), hint=hint)
     last = _last_retired(path, stored, files)
     hint = f"the data of the last wipe is in {last}" if last else ""
     raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
@@ -321,11 +318,8 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
         message = f"its snapshot is a point (a checkpoint without data) at {newest.last_log_id}, and the state machine with the data is missing"
         raise StorageError(message, path=str(path / name), hint="put sm/ back into the retired directory")
     if purged.index > newest.last_log_id.index:
-        raise StorageError(
-            f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing",
-            path=str(path / name),
-            hint="put the snapshots back into the retired directory",
-        )
+        message = f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing"
+        raise StorageError(message, path=str(path / name), hint="put the snapshots back into the retired directory")
     note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
     # The state before the wipe is unknown, or belongs to several wipes.
     if note is None or note.recovery != hard_state.recovery:

@@ -39,12 +39,8 @@ class DamageNote(msgspec.Struct, frozen=True):
 
     def error(self, directory: Path) -> Damaged:
         """Return the error with which a start refuses the log."""
-        return damaged_log(
-            f"{self.message} (found at {self.found_at}, while the node ran)",
-            directory / self.segment,
-            offset=self.offset,
-            record=self.record,
-        )
+        message = f"{self.message} (found at {self.found_at}, while the node ran)"
+        return damaged_log(message, directory / self.segment, offset=self.offset, record=self.record)
 
 
 def encode_note(note: DamageNote) -> bytes:

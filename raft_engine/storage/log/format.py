@@ -104,18 +104,9 @@ class Scan(msgspec.Struct):
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
     previous = header.previous
-    packed = _SEGMENT_HEADER.pack(
-        _MAGIC,
-        2 if header.is_reused else 1,
-        0,
-        0,
-        header.first_index,
-        previous.term,
-        previous.node_id,
-        previous.index,
-        header.salt,
-        0,
-    )
+    version = 2 if header.is_reused else 1
+    previous_id = (previous.term, previous.node_id, previous.index)
+    packed = _SEGMENT_HEADER.pack(_MAGIC, version, 0, 0, header.first_index, *previous_id, header.salt, 0)
     return packed[:-4] + zlib.crc32(packed[:-4]).to_bytes(4, "little")
 
 

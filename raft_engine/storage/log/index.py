@@ -93,16 +93,9 @@ def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: 
     """Return the index of a segment with the records `found`. `next_salt` is the salt of the next
     segment.
     """
-    return SegmentIndex(
-        header,
-        found.last,
-        found.end,
-        next_salt,
-        zlib.crc32(_to_bytes(found.offsets)),
-        content_crc,
-        tuple(found.runs),
-        tuple(found.memberships),
-    )
+    offsets_crc = zlib.crc32(_to_bytes(found.offsets))
+    runs, memberships = tuple(found.runs), tuple(found.memberships)
+    return SegmentIndex(header, found.last, found.end, next_salt, offsets_crc, content_crc, runs, memberships)
 
 
 def encode_index(index: SegmentIndex, offsets: array[int]) -> bytes:

@@ -291,13 +291,5 @@ def _is_placed(operation: ClientOperation) -> bool:
 def _as_operation(operation: ClientOperation) -> Operation:
     action: Action = cast("Action", operation.kind)
     result = operation.result if action in {"get", "cas"} else None
-    return Operation(
-        operation.client,
-        action,
-        operation.key,
-        operation.invoked_at,
-        operation.returned_at,
-        operation.value,
-        operation.expected,
-        result,
-    )
+    times = (operation.invoked_at, operation.returned_at)
+    return Operation(operation.client, action, operation.key, *times, operation.value, operation.expected, result)

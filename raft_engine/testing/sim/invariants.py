@@ -136,13 +136,8 @@ class Checks:
     def node(self, node: SimNode, engine: Engine) -> None:
         """Check a node after an event."""
         state = engine.state
-        now = _Seen(
-            state.vote.term,
-            state.committed,
-            state.applied.index,
-            state.log.purged.index,
-            state.snapshot.last_log_id.index,
-        )
+        snapshot = state.snapshot.last_log_id
+        now = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
         start_number, before = self._seen.get(node, (0, now))
         if start_number == node.start_number and before is not now and before != now:
             for name, old, new in zip(_Seen._fields, before, now, strict=True):

@@ -259,14 +259,12 @@ class _Search:
         last = [f"  {self.all[number]}" for number in self.best[-5:]]
         next_ones = [f"  {item}" for item in self.stuck[:8]]
         placed = sum(number < len(self.known) for number in self.best)
-        return "\n".join(
-            [
-                f"key {key!r} is not linearizable: at most {placed} of {len(self.known)} answered operations can be ordered",
-                *(["the last of them:", *last] if last else []),
-                f"then the register holds {state!r}, and one of these would have to be next:",
-                *next_ones,
-            ]
+        verdict = (
+            f"key {key!r} is not linearizable: at most {placed} of {len(self.known)} answered operations can be ordered"
         )
+        ordered = ["the last of them:", *last] if last else []
+        stuck = f"then the register holds {state!r}, and one of these would have to be next:"
+        return "\n".join([verdict, *ordered, stuck, *next_ones])
 
 
 _IMPOSSIBLE: Final = object()
