@@ -174,11 +174,8 @@ class Session:
             try:
                 follow_members(name, before, addresses_in(self.client.observe()))
             except CtlError as error:
-                self.output.warn(
-                    f"the endpoints of the context were not updated: {error.message}",
-                    "to update them later",
-                    Command("context refresh", c=name),
-                )
+                message = f"the endpoints of the context were not updated: {error.message}"
+                self.output.warn(message, "to update them later", Command("context refresh", c=name))
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings

@@ -122,11 +122,9 @@ class BackupFile:
             CtlError: `not_supported` if the backup is of a custom state machine.
         """
         if not self.has_keys:
-            raise CtlError(
-                "not_supported",
-                f"{self._name} holds the state of {self.about.state_machine}, not of the bundled key-value store",
-                hint="only the application that wrote this backup can read its contents",
-            )
+            message = f"{self._name} holds the state of {self.about.state_machine}, not of the bundled key-value store"
+            hint = "only the application that wrote this backup can read its contents"
+            raise CtlError("not_supported", message, hint=hint)
 
     def rows(self) -> Iterator[Row]:
         """Yield every key in order. The keys are known to be intact only after the last one."""
@@ -159,11 +157,8 @@ def damage_named(name: str) -> Iterator[None]:
     try:
         yield
     except NewerFormat as error:
-        raise CtlError(
-            "newer_format",
-            f"{name}: {error.message}",
-            hint="use the version that wrote this backup, or a later one",
-        ) from error
+        hint = "use the version that wrote this backup, or a later one"
+        raise CtlError("newer_format", f"{name}: {error.message}", hint=hint) from error
     except StorageError as error:
         where = "" if error.offset is None else f" (byte {error.offset}{' of its snapshot' * (error.path != name)})"
         what = (

@@ -348,11 +348,8 @@ class Saver:
                 return self._made_by(node)
             except CtlError as error:
                 if error.code in _NO_QUORUM and time.monotonic() >= gives_up_at:
-                    raise CtlError(
-                        error.code,
-                        f"{error.message}; nothing was saved",
-                        hint="to save the data of one node without a quorum, add --stale",
-                    ) from error
+                    hint = "to save the data of one node without a quorum, add --stale"
+                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 if error.code not in _LOST | _NO_QUORUM:
                     raise
                 if error.code in _LOST:
@@ -456,11 +453,8 @@ class Saver:
         with self._session.output.progress("saving", hidden=last.size_bytes < _SHOWN_FROM_BYTES) as bar:
             summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
         if summary.sha256 != last.sha256:
-            raise CtlError(
-                "damaged",
-                f"the checksum of {name} differs from the one that node {source.node} reports",
-                hint="repeat the command",
-            )
+            message = f"the checksum of {name} differs from the one that node {source.node} reports"
+            raise CtlError("damaged", message, hint="repeat the command")
         return summary
 
     def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
@@ -511,11 +505,8 @@ def _read_back(part: PartFile, sha256: str) -> None:
         for piece in part.pieces():
             digest.update(piece)
     if digest.hexdigest() != sha256:
-        raise CtlError(
-            "damaged",
-            f"{part.path} does not contain the data that was written to it",
-            hint="check that disk, and repeat the command",
-        )
+        message = f"{part.path} does not contain the data that was written to it"
+        raise CtlError("damaged", message, hint="check that disk, and repeat the command")
 
 
 def name_left_out(session: Session, about: BackupDescription) -> None:

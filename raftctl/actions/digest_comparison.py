@@ -181,11 +181,8 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
 
 def _to_rebuild(observed: Observation, node: int) -> Hint:
     if observed.membership.voters == (node,):
-        return Advice(
-            "it is the only voter",
-            "to see the recovery steps, run on its machine",
-            site_among(observed.statuses, node).fit(EngineCommand("inspect", config="node.toml")),
-        )
+        inspect = site_among(observed.statuses, node).fit(EngineCommand("inspect", config="node.toml"))
+        return Advice("it is the only voter", "to see the recovery steps, run on its machine", inspect)
     return workable(observed, Advice("rebuild it with", Command("rejoin-node", node)))
 
 

@@ -93,12 +93,8 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
     if leader is not None and silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
         evidence = f"is the leader, but its last contact with a quorum was {human_ms(silent_ms)} ago"
-        yield Diagnosis(
-            Severity.BAD,
-            evidence,
-            "check the network links from this node to the raft addresses of the other nodes",
-            node=leader.node_id,
-        )
+        check_links = "check the network links from this node to the raft addresses of the other nodes"
+        yield Diagnosis(Severity.BAD, evidence, check_links, node=leader.node_id)
 
 
 def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:

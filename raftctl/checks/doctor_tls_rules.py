@@ -58,11 +58,8 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
         if authority is None or not _is_due(authority):
             continue
         if authority not in own:
-            fix = Advice(
-                _ELSEWHERE,
-                "then add the new CA certificate to the tls.ca file of every node",
-                "if the CA has a new name or key, issue new certificates for the nodes",
-            )
+            reissue = "if the CA has a new name or key, issue new certificates for the nodes"
+            fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
             yield _ending(f"the CA {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
             renew = Advice(

@@ -71,11 +71,8 @@ def converted(raw: object, kind: type[T], where: str) -> T:
 
 
 def not_an_endpoint(where: str, why: str) -> CtlError:
-    return CtlError(
-        "not_an_endpoint",
-        f"{where} answers, but is not a management endpoint: {printable(why)}",
-        hint=_CHECK_ENDPOINTS,
-    )
+    message = f"{where} answers, but is not a management endpoint: {printable(why)}"
+    return CtlError("not_an_endpoint", message, hint=_CHECK_ENDPOINTS)
 
 
 def require_explanation(reply: Reply, method: str, url: str) -> Reply:
@@ -161,12 +158,9 @@ def failure(reply: Reply, where: str) -> CtlError:
         hint = "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
         return CtlError("too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413)
     if problem is None or not problem.code:
-        return CtlError(
-            "not_an_endpoint",
-            f"{where} answered with status {reply.status} and no explanation",
-            hint=Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd"),
-            status=reply.status,
-        )
+        message = f"{where} answered with status {reply.status} and no explanation"
+        check = Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd")
+        return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     advice = _IN_PLACE_OF_HTTP.get(problem.code) or problem.advice
     if problem.code == "tls_required" and where.startswith("http://"):  # with the port, which a bare host did not show

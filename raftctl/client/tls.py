@@ -89,13 +89,8 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     own = None
     with contextlib.suppress(TlsFileError):  # the files were readable before, so they are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
-    why = explain(
-        cause,
-        f"https://{f'[{host}]' if ':' in host else host}:{port}",
-        own=own,
-        host=host,
-        theirs=theirs,
-    )
+    origin = f"https://{f'[{host}]' if ':' in host else host}:{port}"
+    why = explain(cause, origin, own=own, host=host, theirs=theirs)
     if why.is_refusal:
         return CtlError("certificate_refused", why.detail, hint=why.hint)
     if why.reason == "other" and isinstance(error, NoReplyError):

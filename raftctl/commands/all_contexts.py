@@ -84,11 +84,8 @@ def _config_of(session: Session) -> ConfigFile:
         session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces the certificate of every context")
     config = read_config()
     if not config.contexts:
-        raise CtlError(
-            "config",
-            f"{config_path()} has no context",
-            hint=Advice("to add one", Command("context add", NAME, endpoint=URL)),
-        )
+        add = Advice("to add one", Command("context add", NAME, endpoint=URL))
+        raise CtlError("config", f"{config_path()} has no context", hint=add)
     return config
 
 

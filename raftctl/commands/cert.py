@@ -209,11 +209,8 @@ def renew(
             raise CtlError("refused", f"{stem} was revoked; nothing was written", hint=Advice("to give access again", again))
         stems.append(stem)
     if not stems:
-        raise CtlError(
-            "not_found_here",
-            f"there are no certificates to renew in {folder.path}",
-            hint="pass the certificate directory with --dir",
-        )
+        message = f"there are no certificates to renew in {folder.path}"
+        raise CtlError("not_found_here", message, hint="pass the certificate directory with --dir")
     _issue_all(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
 
 

@@ -36,11 +36,8 @@ def refresh(session: Session) -> None:
             ),
         )
     if name is None or entry is None:
-        raise CtlError(
-            "config",
-            "no context is in use, so there is none to refresh",
-            hint=Advice("to choose a context", Command("context refresh", c=NAME)),
-        )
+        choose = Advice("to choose a context", Command("context refresh", c=NAME))
+        raise CtlError("config", "no context is in use, so there is none to refresh", hint=choose)
     observed = session.observe_with_leader()
     session.check_name(observed.cluster)
     if observed.leader is None:

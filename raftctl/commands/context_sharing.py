@@ -174,12 +174,8 @@ def import_context(
         present = read_config().contexts.get(name)
         if present is not None and not _may_replace(present, folder, endpoints, access.cacert):
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
-            raise CtlError(
-                "refused",
-                f"context {name} already exists, and was not imported from a file of this cluster",
-                unchanged=True,
-                hint=hint,
-            )
+            message = f"context {name} already exists, and was not imported from a file of this cluster"
+            raise CtlError("refused", message, unchanged=True, hint=hint)
         with suppress(CtlError):  # there may be no earlier certificate
             if present and files.chain and certificates_in(wanted["cert"].path)[0].not_before > files.chain[0].not_before:
                 session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")

@@ -86,8 +86,5 @@ def _check_known(observed: Observation, node: int) -> None:
     """
     members = observed.membership.members
     if members and node not in members and observed.report(node) is None:
-        raise CtlError(
-            "not_found_here",
-            f"node {node} is not a member of cluster {observed.cluster}, and no endpoint has this id",
-            hint=are("member", members),
-        )
+        message = f"node {node} is not a member of cluster {observed.cluster}, and no endpoint has this id"
+        raise CtlError("not_found_here", message, hint=are("member", members))

@@ -136,11 +136,8 @@ def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Ob
 
 def _leader(observed: Observation) -> int:
     if observed.leader is None:
-        raise CtlError(
-            "no_leader",
-            "this command acts on the leader by default, but there is no leader",
-            hint="choose a node with --node N",
-        )
+        message = "this command acts on the leader by default, but there is no leader"
+        raise CtlError("no_leader", message, hint="choose a node with --node N")
     return observed.leader.node_id
 
 

@@ -72,11 +72,8 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> boo
     with _editing(name, may_be_new=True) as (path, text, config):
         check_name(name)
         if name in config.contexts and not replace:
-            raise CtlError(
-                "config",
-                f"the context {name!r} exists already",
-                hint=Advice("choose another name, or remove it", Command("context remove", name)),
-            )
+            hint = Advice("choose another name, or remove it", Command("context remove", name))
+            raise CtlError("config", f"the context {name!r} exists already", hint=hint)
         return _put(path, text, config, name, entry)
 
 
@@ -186,12 +183,8 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
     target is changed.
     """
     if or_error(parse, text, path) != wanted:
-        raise CtlError(
-            "config",
-            f"raftctl cannot edit {path} safely, because of its layout",
-            unchanged=True,
-            hint="edit it by hand",
-        )
+        message = f"raftctl cannot edit {path} safely, because of its layout"
+        raise CtlError("config", message, unchanged=True, hint="edit it by hand")
     target = Path(os.path.realpath(path))
     hint = "set HOME or RAFTCTL_CONFIG to a writable location"
     with os_errors_as("config", f"{path} cannot be written", hint=hint):

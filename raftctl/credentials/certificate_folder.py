@@ -277,12 +277,8 @@ class CertificateFolder:
         if wanted.is_node and wanted.hosts:
             node = f"{wanted.stem.removeprefix('node-')}={','.join(wanted.hosts)}"
             move = self.command(Command("cert node", node, renew=True))
-            return Advice(
-                f"if its machine is at {wanted.hosts[0]} now",
-                move,
-                "to renew it with its present hosts",
-                self.renewing(wanted.stem),
-            )
+            if_moved = f"if its machine is at {wanted.hosts[0]} now"
+            return Advice(if_moved, move, "to renew it with its present hosts", self.renewing(wanted.stem))
         if wanted.is_node or not wanted.role:
             return Advice("to renew it", self.renewing(wanted.stem))
         again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))

@@ -78,11 +78,8 @@ def parse_machine(text: str) -> Machine:
         raft_port = int(raft or (port if port - _RAFT_BELOW >= _UNPRIVILEGED else MANAGEMENT_PORT) - _RAFT_BELOW)
         if 0 < port < 65536 and 0 < raft_port < 65536 and int(node_id or 1):
             return Machine(int(node_id or 0), machine_host(host, "HOST"), port, raft_port)
-    hint = Advice(
-        "write 10.0.0.1, n1.example.com or [fd00::1]",
-        "for other ports: HOST:9102 or HOST:9102:7102",
-        "for another id: 7=HOST",
-    )
+    ports = "for other ports: HOST:9102 or HOST:9102:7102"
+    hint = Advice("write 10.0.0.1, n1.example.com or [fd00::1]", ports, "for another id: 7=HOST")
     raise usage(f"{text!r} does not name a machine", hint)
 
 

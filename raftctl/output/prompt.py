@@ -34,12 +34,8 @@ def check_name(settings: Settings, cluster: str) -> None:
     """
     named = settings.flags.confirm
     if named is not None and named != cluster:
-        raise CtlError(
-            "confirmation_mismatch",
-            f"--confirm names {named!r}, but this is cluster {cluster!r}",
-            unchanged=True,
-            hint="check that you have chosen the right context",
-        )
+        message = f"--confirm names {named!r}, but this is cluster {cluster!r}"
+        raise CtlError("confirmation_mismatch", message, unchanged=True, hint="check that you have chosen the right context")
 
 
 def is_interactive(settings: Settings) -> bool:

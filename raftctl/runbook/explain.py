@@ -25,11 +25,8 @@ def _one_away(observed: Observation, node: int | None) -> Meaning:
     first = next((voter for voter in observed.membership.voters if observed.is_up(voter)), None)
     if first is None:
         return Meaning()
-    return Meaning(
-        effect=["one node at a time is down, and the next waits until the previous one has caught up"],
-        cases=cases_without(observed, first, "while one node is away"),
-        without=[first],
-    )
+    effect = ["one node at a time is down, and the next waits until the previous one has caught up"]
+    return Meaning(effect=effect, cases=cases_without(observed, first, "while one node is away"), without=[first])
 
 
 def _rejoin(observed: Observation, node: int | None) -> Meaning:

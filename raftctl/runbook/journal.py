@@ -256,11 +256,8 @@ class RunFile(msgspec.Struct, frozen=True):
             CtlError: `journal_damaged` if a line is invalid. The message names the line.
         """
         if self.broken_at is not None:
-            hint = Advice(
-                "to see the intact part",
-                Command("runs show", self.run_id),
-                "copy the journal again, or repair the cluster by hand",
-            )
+            repair = "copy the journal again, or repair the cluster by hand"
+            hint = Advice("to see the intact part", Command("runs show", self.run_id), repair)
             if self.path.parent != runs_path():
                 hint = Advice("export it again on the other machine", Command("runs export", RUN))
             message = (

@@ -321,12 +321,8 @@ class ClusterLock:
             self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # try again in a moment
             return
         hint = either("when that run has ended", _continuing(self._run_id))
-        raise CtlError(
-            "lock_lost",
-            f"this run lost the cluster lock, which is held by {held or 'an unknown run'}",
-            hint=hint,
-            rule_ids=["no-lock"],
-        )
+        message = f"this run lost the cluster lock, which is held by {held or 'an unknown run'}"
+        raise CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
 
     def _take_over(self) -> bool:
         """Take the lock for a resumed run; return False if another run has it."""

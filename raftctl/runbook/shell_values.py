@@ -82,11 +82,8 @@ def check_harmless(value: str, what: str, where: str) -> None:
         CtlError: `config` if the text has characters that a shell interprets, or looks like an option.
     """
     if _HARMLESS.fullmatch(value) is None:
-        raise CtlError(
-            "config",
-            f"{where}: {what} {value!r} has characters that a shell interprets",
-            hint="write the value into the command instead of the placeholder",
-        )
+        message = f"{where}: {what} {value!r} has characters that a shell interprets"
+        raise CtlError("config", message, hint="write the value into the command instead of the placeholder")
 
 
 def _remote_command(words: Sequence[str]) -> Sequence[str]:

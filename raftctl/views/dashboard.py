@@ -111,16 +111,9 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
 
 
 def _cells(node: NodeSample) -> tuple[str, ...]:
-    return (
-        "?" if node.node is None else str(node.node),
-        node.role,
-        node.state,
-        _number(node.term),
-        _number(node.applied),
-        _number(node.applied_per_s),
-        _number(node.lag),
-        human_ms(node.last_ack_ms_ago),
-    )
+    name = "?" if node.node is None else str(node.node)
+    numbers = map(_number, (node.term, node.applied, node.applied_per_s, node.lag))
+    return (name, node.role, node.state, *numbers, human_ms(node.last_ack_ms_ago))
 
 
 def _number(value: float | None) -> str:

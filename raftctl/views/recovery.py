@@ -18,13 +18,7 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     """Return the view of a recovery. `written` is the file with the plan, or None if no file was written."""
     voters = choice.configuration.voters
     left = choice.sound_voters
-    columns = [
-        Column("NODE", right=True),
-        Column("LOG ENDS"),
-        Column("COMMITTED"),
-        Column("LAST UP TO DATE"),
-        Column("NOTE"),
-    ]
+    columns = [Column("NODE", right=True), *map(Column, ("LOG ENDS", "COMMITTED", "LAST UP TO DATE", "NOTE"))]
     count = f"{len(left)} of {len(voters)} voters left, {majority(len(voters))} needed"
     lines: list[Part] = [
         f"Cluster {choice.cluster} ({choice.cluster_id[:8]}): {count}",
@@ -92,13 +86,8 @@ def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str
     last_contact = report.contact.at if report.contact is not None else "not known"
     committed = f"entry {report.committed.index}" if report.committed.index else "-"
     tone = Tone.GOOD if is_chosen else Tone.PLAIN
-    return [
-        str(report.node_id),
-        Cell(f"entry {report.last.index}, term {report.last.term}", tone),
-        committed,
-        last_contact,
-        "; ".join(filter(None, notes)),
-    ]
+    log_end = Cell(f"entry {report.last.index}, term {report.last.term}", tone)
+    return [str(report.node_id), log_end, committed, last_contact, "; ".join(filter(None, notes))]
 
 
 def _kept(choice: Choice) -> list[Part]:

@@ -242,11 +242,8 @@ class Rejoin(Rebuild):
     def steps(self) -> Sequence[Step]:
         node, driver, state, gone = self._target, self.params.driver, self.state, self._why_gone
         discards = self.params.discards
-        first = Step(
-            name="transfer",
-            title=f"Transfer leadership from node {node} to another voter",
-            do=lambda run: hand_over(run, node).summary,
-        )
+        title = f"Transfer leadership from node {node} to another voter"
+        first = Step(name="transfer", title=title, do=lambda run: hand_over(run, node).summary)
         return [
             *([first] if state.transfers else []),
             preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._check_source),
@@ -426,11 +423,8 @@ class Rejoin(Rebuild):
 
     def _order(self, run: Run) -> WipeOrder:
         self._protect_until_now(run)
-        return WipeOrder(
-            recover_until=self._barrier,
-            engine_run=self.state.engine_run,
-            reason=self.state.reason or f"wiped by rejoin-node in run {run.run_id}",
-        )
+        reason = self.state.reason or f"wiped by rejoin-node in run {run.run_id}"
+        return WipeOrder(recover_until=self._barrier, engine_run=self.state.engine_run, reason=reason)
 
     @property
     def _barrier(self) -> LogId:
