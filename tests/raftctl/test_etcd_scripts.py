@@ -108,6 +108,24 @@ def test_a_service_that_uses_discovery_is_restarted_but_not_rebuilt(manager, tmp
     assert (tmp_path / manager).read_text() == text
 
 
+@pytest.mark.parametrize("manager", ["systemd"], indirect=True)
+@pytest.mark.parametrize("data", ["etcd", "etcd/lost/default"])
+@pytest.mark.parametrize("needs", [Needs(wipes=True, join_bytes=1), Needs(load_bytes=1)])
+def test_the_user_of_a_service_must_be_able_to_write_its_new_data(manager, tmp_path, monkeypatch, data, needs):
+    def check(runuser, properties="*=User"):
+        fake_ssh.program(tmp_path / "bin", "systemctl", f"case $2 in {properties}) echo etcd ;; esac")
+        fake_ssh.program(tmp_path / "bin", "runuser", runuser)
+        return over_ssh(member(), "check")
+
+    monkeypatch.setenv("DATA_DIR", str(tmp_path / data))
+    allowed, denied, unknown = 'shift 3; "$@"', 'sh -c "$6" sh "$8/absent" "$9"', "exit 1"
+    with pytest.raises(CtlError, match=f"the user etcd cannot write to .*/{data}"):
+        member().judge(check(denied), needs)
+    member().judge(check(denied), Needs())
+    for report in (check(allowed), check(unknown), check(denied, "*=User | *StateDirectory*")):
+        member().judge(report, needs)
+
+
 def test_no_member_joins_with_discovery():
     with pytest.raises(CtlError, match="--discovery-endpoints"):
         Manifest(yaml.safe_dump(pod("--discovery-endpoints=a:1")).encode(), "etcd.yaml").joining(MEMBERS)

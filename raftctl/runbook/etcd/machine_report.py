@@ -83,6 +83,9 @@ class MachineReport:
         if needs.wipes and (why := self._values.get("cannot-join")):
             raise CtlError("refused", f"{name} could not join again: {printable(why)}", hint="remove that option")
         size = needs.load_bytes or needs.join_bytes
+        if size and (why := self._values.get("cannot-write")):
+            hint = "create that directory if it is missing, and give it to that user with chown"
+            raise CtlError("refused", f"{name} could not start again: {printable(why)}", hint=hint)
         for disk, key, needed in (("data", "free-kib", size), ("log", "wal-free-kib", min(size, 2 * LOG_BYTES))):
             if (free := self._values.get(key, "")).isdecimal() and int(free) * 1024 < needed:
                 sizes = f"{human_bytes(int(free) * 1024)} free, and needs {human_bytes(needed)} beside the old data"

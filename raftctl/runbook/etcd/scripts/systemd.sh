@@ -16,7 +16,7 @@ exchange=$(dirname "$0")/etcd-data.sh
 # Prints a variable of the unit; the file has precedence.
 variable() {
   {
-    systemctl show --property=Environment --value "$UNIT" | tr ' ' '\n'
+    property Environment | tr ' ' '\n'
     [ ! -e "$ENV_FILE" ] || cat "$ENV_FILE"
   } | sed -n "s/[[:space:]]*\$//; s/^[[:space:]]*$1 *= *//p" | tail -n 1 | tr -d "\"'"
 }
@@ -58,6 +58,25 @@ has_other_list() {
   echo "$unit" | grep -qE -e ' --?discovery(-srv|-endpoints)?[ =]'
 }
 
+property() {
+  systemctl show --property="$1" --value "$UNIT"
+}
+
+# Reports a directory that the unit's user can neither write nor create, as on a new volume: check_access DIRECTORY...
+# A unit that prepares its directories, or that has more rights than its user, is not judged.
+check_access() {
+  user=$(property User) group=$(property Group)
+  [ -n "$user" ] || return 0
+  [ -z "$(property ExecStartPre,StateDirectory,SupplementaryGroups,AmbientCapabilities)" ] || return 0
+  for folder; do
+    nearest=$folder
+    while [ ! -e "$nearest" ]; do nearest=$(dirname "$nearest"); done
+    # shellcheck disable=SC2016
+    runuser -u "$user" ${group:+-g "$group"} -- sh -c '[ -w "$1" ] || echo "$2"' sh "$nearest" \
+      "raftctl: cannot-write=the user $user cannot write to $folder" 2> /dev/null || true
+  done
+}
+
 unit=$(systemctl show --property=LoadState,ExecStart,EnvironmentFiles "$UNIT")
 unit="$unit $(variable DAEMON_ARGS)" # Debian's unit adds it to its command line
 case $unit in *LoadState=not-found*) fail "systemd has no unit $UNIT on this machine: set UNIT" ;; esac
@@ -78,6 +97,7 @@ check)
   [ -w "$ENV_FILE" ] || fail "$ENV_FILE cannot be changed: run this as root"
   find_directories
   case $(variable ETCD_FORCE_NEW_CLUSTER) in [1tT]*) fail "$UNIT would start as a cluster of its own: remove ETCD_FORCE_NEW_CLUSTER" ;; esac
+  check_access "$data" ${wal:+"$(dirname "$wal")"}
   ! has_other_list || echo "raftctl: cannot-join=$UNIT takes its members from discovery or from ETCD_CONFIG_FILE"
   [ ! -e "$exchange" ] || exec sh "$exchange" check - "$data" "$wal"
   echo "raftctl: cannot-load=there is no $exchange"
