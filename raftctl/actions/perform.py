@@ -165,9 +165,8 @@ def by_default(session: Session, observed: Observation, chosen: int) -> int:
 
 
 def warn_of(session: Session, findings: Sequence[Finding]) -> None:
-    for item in findings:
-        if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}:
-            session.output.warn(str(item))
+    for text in dict.fromkeys(str(item) for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}):
+        session.output.warn(text)
 
 
 class _Sent(msgspec.Struct, frozen=True):

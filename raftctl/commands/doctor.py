@@ -327,4 +327,7 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     found = counted(count, "finding") if count else "no problems"
     lines.append(f"{len(report.rules)} rules checked: {found}.")
+    problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)
+    if problems and observed.is_etcd:  # the tables push the findings off a small terminal
+        lines.append(prose(f"Problems, with their fixes above: {', '.join(problems)}."))
     return lines

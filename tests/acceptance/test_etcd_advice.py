@@ -80,6 +80,7 @@ def follow(cluster: EtcdCluster, trouble: Trouble, finding: dict) -> bool:
     for words in commands:
         result = wait_until(lambda words=words: run_once_settled(cluster, words), "etcd counts its members as active")
         is_still_full = words == ["alarm", "clear"] and not finding["evidence"].startswith("nospace")
+        assert result.stderr.count("warning: all-answer") <= 1, result
         assert result.returncode == 0 or (is_still_full and "space exceeded" in result.stderr), result
     return bool(commands)
 
@@ -137,3 +138,18 @@ def test_a_database_that_was_compacted_while_full_is_freed(tmp_path: Path):
         cluster.fill_up()
         cluster.done("compact", "--upto", str(cluster.answers(DEADLINE_S)[1].header.revision), "--yes")
         assert cluster.fix() == ["raftctl defragment", "raftctl alarm clear"]
+
+
+def test_the_last_line_of_doctor_names_the_problems(tmp_path: Path):
+    with EtcdCluster(tmp_path, 1, OPTIONS) as cluster:
+        cluster.form()
+        cluster.fill_up()
+        assert "alarms" in cluster.raftctl("doctor").stdout.splitlines()[-1]
+
+
+def test_a_run_that_waits_for_a_person_names_the_driver_ssh(tmp_path: Path):
+    with EtcdCluster(tmp_path, options=OPTIONS) as cluster:
+        form(cluster)
+        result = cluster.raftctl("rolling-restart", "--driver", "manual", "--timeout", "10s", "--yes")
+        assert "by hand, without --driver ssh" in result.stderr, result
+        assert "hint: the driver manual waits for you" in result.stderr, result

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
+from raftctl.advice import Advice
 from raftctl.client.etcd.messages import Place
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
@@ -38,6 +39,7 @@ _EXAMPLES: Final = {
 }
 """Example commands, with the arguments that the scripts in `examples/etcd/` take."""
 READ_THE_LOG: Final = "read etcd's log on that machine: in `journalctl -u etcd`, /var/log/pods or `docker logs etcd`"
+_BY_HAND: Final = "the driver manual waits for you to do that; with --driver ssh, a new run does it by itself"
 KEPT_SNAPSHOT: Final = "the snapshot holds all of etcd's secrets, so delete it when you no longer need it"
 TYPE_THEM: Final = "run the commands above (a resumed run prints them again)"
 
@@ -274,7 +276,9 @@ class MemberDriver:
             self.check_runs()
             if not again():
                 message = f"this did not happen within {human_seconds(self._limit_s)}: {request}"
-                raise CtlError("not_observed", message, hint=f"log: {self._local.log}" if self._local else READ_THE_LOG)
+                log = f"log: {self._local.log}" if self._local else READ_THE_LOG
+                hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
+                raise CtlError("not_observed", message, hint=hint)
 
     def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}

@@ -9,7 +9,7 @@ The `check` of each shipped script requires the following:
   `--force-new-cluster`. For a rebuild, the manifest is this member's, and `--initial-cluster` can be
   set in it.
 - `systemd.sh`: The unit exists, reads `ENV_FILE`, and has no option on its command line that the script
-  would miss.
+  would miss. For a rebuild or a restore, the user of the unit can write to the directories.
 - `docker.sh`: The daemon answers, and `OPTIONS_FILE` is complete.
 """
 
@@ -209,7 +209,7 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
         return finding(DRIVERS_WORK, False, measured, wanted, hint=Advice(*hints), overridable=True)
     asked = [one.node for one in machines if one.asks]
     parts = [f"{node_list(lacking, 'has', 'have')} no `check` command in the context"] if lacking else []
-    parts += [f"you operate {node_list(asked)} by hand"] if asked else []
+    parts += [f"you operate {node_list(asked)} by hand, without --driver ssh"] if asked else []
     if parts:
         measured = f"not checked, because {' and '.join(parts)}"
         return warning(DRIVERS_WORK, measured, wanted, overridable=True)
