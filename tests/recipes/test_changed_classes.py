@@ -94,11 +94,6 @@ def test_a_doubtful_change_is_logged_once(restored, caplog, change):
     assert ["WARNING"] == [record.levelname for record in caplog.records]
 
 
-@pytest.mark.parametrize("factory", ["lambda: 3", "lambda: RETRIES + 1"])
-def test_a_new_field_may_have_a_factory_that_calls_nothing(restored, factory):
-    assert 3 == restored(DATA, f"RETRIES = 2\n{DATA}; n: int = field(default_factory={factory})", 4)[0].n
-
-
 @pytest.mark.parametrize("before", [MODEL, MODEL + "; _old: int = 1"])
 def test_a_model_gets_its_new_private_attributes(restored, before):
     after = f"{before}; _n: int = 3; _seen: list = pydantic.PrivateAttr(default_factory=list); _unset: int"
@@ -112,6 +107,7 @@ def test_a_model_gets_its_new_private_attributes(restored, before):
     [
         ("n: int", 3),
         ("id: UUID = field(default_factory=uuid4)", 4),
+        ("module: str = field(default_factory=lambda: __name__)", 4),
         ("day: int = field(default_factory=lambda: __import__('time').time() // 86400)", 4),
     ],
 )

@@ -9,12 +9,10 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-import dis
 import functools
 import logging
 from collections.abc import Callable, Iterator
 from datetime import date, time
-from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -96,18 +94,11 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
     try:
         first = factory()
         # Two equal numbers, strings or times prove nothing, because a clock may not have moved.
-        may_vary = isinstance(first, int | float | str | date | time) and _may_read_a_clock(factory)
+        may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
         is_constant = not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
         return Field(annotation, NO_DEFAULT, None if first is NO_DEFAULT else factory)
     return Field(annotation, first if is_constant else NO_DEFAULT, factory)
-
-
-def _may_read_a_clock(factory: Any) -> bool:
-    """Return False for a class, and for a function that calls nothing, such as `lambda: RETRIES`."""
-    if not isinstance(factory, FunctionType):
-        return not isinstance(factory, type)
-    return any(step.opname.startswith(("CALL", "STORE")) for step in dis.get_instructions(factory))
 
 
 def marks_of(cls: type, fields: dict[str, Any]) -> str:
