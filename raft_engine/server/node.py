@@ -301,9 +301,8 @@ class Node:
         raft.record_with(record)
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
-        self._scrub = Scrub(
-            raft, self.store, self.data_dir, self.member.ask_status, self.config.scrub_interval_s, self._host.program
-        )
+        ask, interval_s = self.member.ask_status, self.config.scrub_interval_s
+        self._scrub = Scrub(raft, self.store, self.data_dir, ask, interval_s, self.program, version=self.application_version)
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)

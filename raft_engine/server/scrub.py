@@ -102,6 +102,7 @@ class Scrub:
         interval_s: The longest time between two rounds. With 0, the node is not compared with other
             nodes, and reads its state only to clear an alarm.
         program: The name and version of the state machine. Only equal programs are compared.
+        version: The version of the application. A difference from another version only raises an alarm.
 
     Attributes:
         damage: What is known to be wrong with the state machine.
@@ -109,13 +110,13 @@ class Scrub:
     """
 
     def __init__(
-        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, program: str
+        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, program: str, *, version: str
     ) -> None:
         is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
         may_blame = not hashes_own_snapshot(program)
         self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
         raft.owns(damage.store)
-        self.program = program
+        self.program, self._version = program, version
         self.last: Comparison | None = None
         self._raft = raft
         self._store = store
@@ -171,9 +172,8 @@ class Scrub:
         elif not digest.is_over:
             answer = DigestAnswer(self.program, is_coming=True)
         else:
-            answer = DigestAnswer(
-                self.program, "" if digest.value.exception() else digest.value.result(), parts=digest.parts
-            )
+            value = "" if digest.value.exception() else digest.value.result()
+            answer = DigestAnswer(self.program, value, parts=digest.parts, version=self._version)
         return msgspec.json.encode(answer)
 
     def _digest_at(self, index: int) -> Digest | None:
@@ -329,18 +329,21 @@ class Scrub:
             found = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
             is_coming = any(answer is not None and answer.is_coming for answer in answers.values())
             if found.has_majority or not is_coming or self._loop.time() >= deadline:
-                theirs = [answer.parts for node in found.differing if (answer := answers[node])]
-                self._act_on(found, digest, found.difference + in_parts(differing_parts([digest.parts, *theirs])))
+                self._act_on(found, digest, [answer for node in found.differing if (answer := answers[node])])
             if not is_coming or self._loop.time() >= deadline or (found.has_majority and wait_s >= 1):
                 return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
 
-    def _act_on(self, found: Comparison, digest: Digest, difference: str) -> None:
+    def _act_on(self, found: Comparison, digest: Digest, differing: list[DigestAnswer]) -> None:
         """Record whether this node's state is wrong, or clear earlier findings. A copied directory
         is suspect, so it counts as wrong even without a majority against it.
         """
         self.last = found
+        difference = found.difference + in_parts(differing_parts([digest.parts, *(answer.parts for answer in differing)]))
+        if not (found.is_in_majority or self.damage.note.is_copy) and any(one.version != self._version for one in differing):
+            self._disagree(f"{difference}; the nodes run different code, so an edited command is the likely cause")
+            return
         may_blame = self.damage.may_blame
         is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))
         if (found.has_majority and not found.is_in_majority) or is_lone_copy:
@@ -349,11 +352,14 @@ class Scrub:
             self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
         if found.differing and not (found.has_majority if may_blame else found.is_in_majority):
             why = ", and no majority agrees, so it is not known which state is right" if may_blame else f"; {ENCODING_CAUSE}"
-            if not self._disagreement:
-                logger.error("%s%s", difference, why)
-            self._disagreement = difference + why
+            self._disagree(difference + why)
         elif found.has_majority:
             self._disagreement = ""
+
+    def _disagree(self, finding: str) -> None:
+        if not self._disagreement:
+            logger.error("%s", finding)
+        self._disagreement = finding
 
     async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
         others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id and self._interval_s and index]

@@ -21,6 +21,7 @@ class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
         has_passed: Whether the node has applied later entries, and so can no longer read that
             state.
         parts: The digest of each attribute of a replicated class.
+        version: The version of the application. Unlike `program`, it changes with any edit of a class.
     """
 
     program: str = ""
@@ -28,6 +29,7 @@ class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     is_coming: bool = False
     has_passed: bool = False
     parts: dict[str, str] = {}
+    version: str = ""
 
 
 class Comparison(msgspec.Struct, frozen=True):

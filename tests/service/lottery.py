@@ -13,3 +13,10 @@ class Lottery(Replicated):
     @command
     def draw(self) -> None:
         self.ticket = random.random()
+
+
+def edited() -> Lottery:
+    """Return the same class as if its source text had been edited."""
+    lottery = Lottery()
+    lottery.raft_state.code = "edited"
+    return lottery

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from raft_engine import ConfigError, Refused, SuppliesDigest
-from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.api.exactly_once import OPEN, ExactlyOnce
 from raft_engine.common.programs import hashes_own_snapshot
 from raft_engine.errors import Damaged
 from raft_engine.kv.digests import MARK_DATA
@@ -18,7 +18,7 @@ from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.service.program import program_of
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
 from tests.polling import DEADLINE_S, until
-from tests.service.lottery import Lottery
+from tests.service.lottery import Lottery, edited
 from tests.service.services import Counter, Services
 
 pytestmark = pytest.mark.slow
@@ -77,6 +77,18 @@ async def test_a_requested_digest_begins_a_round_whose_finding_names_the_attribu
             await http.get(services.url(3, "/v1/digest"))
             await asyncio.sleep(1)
     assert ", in ticket" in node_of(services.rafts[3]).alarms[0].detail
+
+
+async def test_a_node_with_edited_code_stays_in_service_if_it_differs(started):
+    services = await started(machine=Lottery, scrub_interval_s=1)
+    await services.stop(3)
+    await services.start(3, state_machine=edited, scrub_interval_s=1)
+    lottery = services.rafts[3].state_machine
+    await until(lambda: lottery.raft_state.programs.code.get(3) == "edited")
+    lottery.ticket = 1.0
+    await services.rafts[3].client_write(OPEN, forward=True)
+    await until(lambda: any("in ticket" in alarm.detail for alarm in node_of(services.rafts[3]).alarms))
+    assert 1.0 == await services.rafts[3].read(lambda it: it.ticket)
 
 
 def test_a_class_is_not_comparable_with_the_same_class_on_0_4_0():
