@@ -141,10 +141,10 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
     constructor.
 
     Returns:
-        None if only the plain form can hold the arguments, and all members run the same program.
+        None if only the plain form can hold the arguments, and all members have the same interface.
     """
-    own = codec.state.program
-    others = [program for program in codec.state.programs.in_force(members).values() if program.id != own.id]
+    own, programs = codec.state.program, codec.state.programs.in_force(members).values()
+    others = [program for program in programs if program.interface_id != own.interface_id]
     for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
         for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
             if msgspec.msgpack.encode(field) in data:  # the conversion would skip this field

@@ -105,13 +105,11 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        known_members, values = tuple(members), state.unsettled_values()
+        values = state.unsettled_values()
         if _may_use(TRACKED, state, members):
-            entries.insert(
-                0, entry_of(DEPLOYMENT, Deployment(node, known_members, state.full_program.encoded, values, state.code))
-            )
-        else:
-            entries.insert(0, entry_of(ANNOUNCEMENT, Announcement(node, known_members, state.interface.encoded, values)))
+            deployment = Deployment(node, tuple(members), state.full_program.encoded, values, state.code)
+            return [entry_of(DEPLOYMENT, deployment), *entries]
+        return [entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values)), *entries]
     return entries
 
 
@@ -227,8 +225,9 @@ class Announcer:
             Fatal: The engine has stopped.
         """
         # During a deploy, a node that lags would set aside attributes that are in effect already.
-        programs = self._state.programs.in_force(members_of(raft)).values()
-        if self._has_waited and not self._is_due(raft) and len({program.id for program in programs}) <= 1:
+        own, programs = self._state.program, self._state.programs.in_force(members_of(raft)).values()
+        is_mixed = any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
+        if self._has_waited and not self._is_due(raft) and not is_mixed:
             return
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s

@@ -86,6 +86,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         changes: For each command of the application, the attributes that it may change.
         held: The other attributes of a new object, which commands may reach through any function.
             None before version 5.
+        unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
+            between the processes of one version.
     """
 
     commands: dict[str, Signature]
@@ -94,6 +96,12 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     classes: dict[str, Record]
     changes: dict[str, list[str]]
     held: list[str] | None = None
+    unstorable: list[str] = []
+
+    @functools.cached_property
+    def interface_id(self) -> str:
+        """The id of the part that depends only on the class."""
+        return msgspec.structs.replace(self, held=None, unstorable=[]).id
 
     @functools.cached_property
     def all_attributes(self) -> set[str]:
@@ -101,7 +109,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     def missing_in(self, other: Program) -> set[str]:
         """Return the attributes of this program that `other` is known to lack."""
-        return ({*self.attributes} if other.held is None else self.all_attributes) - other.all_attributes
+        held = () if other.held is None else {*(self.held or ())}.difference(other.unstorable)
+        return {*self.attributes, *held} - other.all_attributes
 
     @functools.cached_property
     def encoded(self) -> bytes:

@@ -149,6 +149,8 @@ class Replicated(ServedMachine):
     _raft_sets: Collection[str] = ()
     _raft_tracker: Tracker | None = None
     _raft_has_run_plain = False
+    _raft_has_recomputed = False
+    """Whether the latest command of the application was written while no member ran this node's code."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -291,7 +293,7 @@ class Replicated(ServedMachine):
     def raft_application(self, raft: Any) -> Application:
         return RemoteCalls(self, raft)
 
-    def raft_forwarded(self, data: bytes) -> bytes:
+    def _raft_forwarded(self, data: bytes) -> bytes:
         return not_ahead(data)
 
     def raft_leases(self) -> Iterable[Lease]:
@@ -378,6 +380,11 @@ class Replicated(ServedMachine):
     def _raft_version(self) -> str:
         return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
 
+    def _raft_why_log_is_safer(self) -> str:
+        if lost := self.raft_state.tracker.lost:
+            return f"a snapshot cannot hold the attribute {min(lost)}"
+        return "other code wrote the latest commands that it has applied" if self._raft_has_recomputed else ""
+
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED
 
@@ -455,6 +462,8 @@ class Replicated(ServedMachine):
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
         self._raft_has_run_plain |= not state.is_recorded
+        if state.code and state.programs.code and not what.is_built_in:
+            self._raft_has_recomputed = state.code not in state.programs.code.values()
         is_exact = state.is_exact
         if is_exact:
             what.make_repeatable(typed)

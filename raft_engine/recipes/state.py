@@ -69,7 +69,7 @@ lacks.
 **The state, version 5**
 
 A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text, and
-`expected`, the program of `prepare_deploy`. A program also has `held`.
+`expected`, the program of `prepare_deploy`. A program also has `held` and `unstorable`.
 """
 
 from __future__ import annotations
@@ -140,6 +140,8 @@ _CHANGED_HINT: Final = "if its type was changed, change it back and give the new
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
 
 Methods = Mapping[str, Method[..., Any]]
+_Values = tuple[dict[str, Any], dict[str, tuple[str, Any]]]
+"""The values of the class's attributes, and the annotations and values of all others."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -259,11 +261,10 @@ class State:
             names.add_function(name, factory)
         return names
 
-    def _names_of(self, *, is_recorded: bool) -> Names:
-        return self.tracker.names if is_recorded else self._names_of_version_3
-
-    def _writer(self, purpose: Purpose) -> Writer:
-        return Writer(self._names_of(is_recorded=self.is_recorded), purpose if self.is_recorded else Purpose.VERSION_3)
+    def _writer(self) -> Writer:
+        if self.is_recorded:
+            return Writer(self.tracker.names, Purpose.SNAPSHOT)
+        return Writer(self._names_of_version_3, Purpose.VERSION_3)
 
     @functools.cached_property
     def interface(self) -> Program:
@@ -273,7 +274,8 @@ class State:
     @functools.cached_property
     def full_program(self) -> Program:
         """The program of version 5."""
-        return msgspec.structs.replace(self.interface, held=sorted(self.tracker.first.keys() - self.interface.attributes))
+        held = sorted(self.tracker.first.keys() - self.interface.attributes)
+        return msgspec.structs.replace(self.interface, held=held, unstorable=sorted(self.tracker.unstorable))
 
     @property
     def program(self) -> Program:
@@ -291,12 +293,10 @@ class State:
         Raises:
             TypeError: A first value cannot be kept.
         """
-        machine = self._machine
-        cls: Any = type(machine)
         for name, meaning in attributes.ENGINES_NUMBERS.items():
-            if not isinstance(getattr(machine, name), int):
-                raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
-        return Tracker(machine, self._types, self.names)
+            if not isinstance(getattr(self._machine, name), int):
+                raise TypeError(f"{self.owner}.{name}: Replicated sets this to {meaning}; choose another name")
+        return Tracker(self._machine, self._types, self.names)
 
     def after_command(self) -> None:
         """Make the attributes that are sets iterate in sorted order."""
@@ -373,7 +373,7 @@ class State:
         """Encode the state now. The iterator first decodes the snapshot as a check, and raises if
         that fails.
         """
-        writer = self._writer(Purpose.SNAPSHOT)
+        writer = self._writer()
         values = {**self._own(self.sessions.to_bytes()), **self.values()}
         foreign = {name: value for name, (_, value) in self._foreign.items() if name not in values}
         self._write(writer, values | foreign, with_types=True)
@@ -399,7 +399,7 @@ class State:
                 return iter([*encode_in_slices(self._version_2())])
         sessions = self.sessions.to_bytes()
         if not self.is_recorded:  # a member of 0.3.0 names no program, so raftctl compares it with this node
-            writer = self._writer(Purpose.VERSION_3)
+            writer = self._writer()
             self._write(writer, {**self._own(sessions), **self._declared()}, with_types=False)
             return iter(writer.finish())
         # The results are left out, as they depend on the version of the class that computed them.
@@ -427,7 +427,7 @@ class State:
             try:
                 writer.write(value)
             except CannotKeep as error:
-                raise CannotKeep(f"{type(self._machine).__name__}.{name}: {error}") from None
+                raise CannotKeep(f"{self.owner}.{name}: {error}") from None
 
     def _version_2(self) -> dict[str, Any]:
         state = self._declared()
@@ -464,7 +464,7 @@ class State:
         if self.is_exact:
             self.after_command()
 
-    def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
+    def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> _Values:
         if head[1] not in (EXACT, RECORDED, TRACKED):
             raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
         chunks = chain((head[2:],), rest)
@@ -472,11 +472,8 @@ class State:
             self._read_values([*chunks], Programs(), {}) if head[1] == EXACT else self._read_values(chunks, Programs(), None)
         )
 
-    def _read_values(
-        self, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None
-    ) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
-        """Return the values of this class's attributes, and separately the other values with their
-        annotations.
+    def _read_values(self, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
+        """Decode the frames of a snapshot or an announcement.
 
         Args:
             programs: The programs that may have written the data, unless the data records them
@@ -495,7 +492,8 @@ class State:
             old_names = {*re.findall(r"\w+", described), *(known.name or "" for known in reader.shapes)}
             return self.names.find(self.program.successor_of_shape(shape, name, old_names) or "")
 
-        reader = Reader(self._names_of(is_recorded=renames is None), renamed=renamed, is_old=renames is not None)
+        names = self.tracker.names if renames is None else self._names_of_version_3
+        reader = Reader(names, renamed=renamed, is_old=renames is not None)
         items, values, foreign = reader.read(chunks), {}, {}
         for name in items:
             described = next(items)
@@ -558,7 +556,7 @@ class State:
             value = msgspec.msgpack.decode(encode_in_order(value))
         return self._converted(name, value)
 
-    def _read_version_2(self, state: dict[str, Any]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
+    def _read_version_2(self, state: dict[str, Any]) -> _Values:
         # In version 2, an application's attribute called `versions` was merged with the members'
         # reports.
         mixed = state.pop("versions", {})

@@ -1,7 +1,9 @@
 """Keeps the first values of an object's attributes, and observes which attributes its commands use.
 
-An undeclared attribute is state once a command has assigned it or taken its mutable value, through
+An undeclared attribute is state once a command has assigned it or changed its value, through
 whichever function. So a cache that only queries fill, or a name that commands only read, stays out.
+A mutable value also counts as changed if the class's own commands name it, or if it is large and a
+command takes it.
 """
 
 from __future__ import annotations
@@ -21,6 +23,8 @@ from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names
 
 ABSENT: Final = object()
+COMPARED_BYTES_MAX: Final = 1024
+"""The size up to which a value is compared before and after each command that takes it."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -32,6 +36,8 @@ class Tracker:
         first: The encoded first value of each attribute that can be stored. An empty list means
             that the attribute did not exist.
         used: The attributes that are state: the declared ones, and those that commands use.
+        unstorable: Why the other first values cannot be stored.
+        lost: The attributes that hold data, but which a snapshot has left out.
         factories: The factories of the first values that are a `defaultdict`.
     """
 
@@ -45,17 +51,20 @@ class Tracker:
         self._vars = vars(machine)
         self.first: dict[str, list[bytes]] = {}
         self.factories: dict[str, FunctionType] = {}
-        self._unstorable: dict[str, Exception] = {}
+        self.unstorable: dict[str, Exception] = {}
+        self.lost: set[str] = set()
         self._warned: set[str] = set()
         self._aside: Collection[str] = ()
         self._kept: dict[str, Any] = {}
         """The real values of the attributes that are set aside for the current command."""
         self._exposed: dict[str, list[bytes] | Exception] = {}
-        """The encoded values of the unused attributes when the current command took `vars(self)`."""
+        """The encoded values of the unused attributes when the current command took them, or `vars(self)`."""
         uses = attributes.used_by_commands(machine.__class__)
         undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
+        self._named = frozenset(self.used)
+        """The attributes that the class itself names. Only these may fail a start or a snapshot, as in 0.4.0."""
         self._not_of_commands = self._vars.keys() - undeclared
         """The attributes that the engine or the process assigns, perhaps while a command runs."""
         for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
@@ -80,7 +89,7 @@ class Tracker:
         elif name in self._declared:
             raise TypeError(f"{type(self._machine).__name__}.{name}: {first}; {attributes.LOCAL_HINT}")
         else:
-            self._unstorable[name] = first
+            self.unstorable[name] = first
             if name in self.used:
                 self._leave_out(name, first)
 
@@ -98,7 +107,7 @@ class Tracker:
         except Exception as error:
             # Another thread that changes the value causes a `RuntimeError`. An object that only the
             # process uses, such as a proxy, may raise anything.
-            if name in self.used and not isinstance(error, CannotKeep | RuntimeError):
+            if name in self._named and not isinstance(error, CannotKeep | RuntimeError):
                 raise
             return error
 
@@ -124,7 +133,7 @@ class Tracker:
         """
         changed = {}
         for name in sorted(self.used.difference(self._declared)):
-            now = self._unstorable.get(name) or self._encoded(name)
+            now = self.unstorable.get(name) or self._encoded(name)
             if isinstance(now, Exception):
                 self._leave_out(name, now)
             elif now and (now != self.first.get(name) or name in settled):
@@ -135,19 +144,24 @@ class Tracker:
         """Warn that an undeclared attribute cannot be stored.
 
         Raises:
-            CannotKeep: The attribute holds data, so a node that restarts would differ from the
-                others.
+            CannotKeep: The class names the attribute and it holds data, so a node that restarts
+                would differ from the others.
         """
         owner = type(self._machine).__name__
         if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
-            raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
-        if name not in self._warned:
-            self._warned.add(name)
-            logger.warning("%s.%s is left out of snapshots: %s; %s", owner, name, error, attributes.LOCAL_HINT)
+            if name in self._named:
+                raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
+            self.lost.add(name)
+        self._warn(name, f"is left out of snapshots: {error}")
+
+    def _warn(self, name: str, problem: str) -> None:
+        if (text := f"{type(self._machine).__name__}.{name} {problem}") not in self._warned:
+            self._warned.add(text)
+            logger.warning("%s; %s", text, attributes.LOCAL_HINT)
 
     def completed(self, values: dict[str, Any]) -> dict[str, Any]:
         """Add first values to those of a snapshot, for the attributes that it lacks."""
-        missing = self.used - values.keys() - self._unstorable.keys()
+        missing = self.used - values.keys() - self.unstorable.keys()
         return values | {
             name: self.first_value(name) for name in missing if name in self._declared or self._has_changed(name)
         }
@@ -174,21 +188,22 @@ class Tracker:
         try:
             yield
         finally:
-            for name in self._vars.keys() - self._not_of_commands - self.used:  # assigned without `__setattr__`
-                is_assigned = self._vars.get(name) is not before.get(name, ABSENT) and name not in self._not_of_commands
-                if (is_assigned or self._has_changed_in_place(name)) and self.may_be_state(name):
-                    self.used.add(name)
-                    if name in aside:
-                        self._kept[name] = self.first_value(name)
+            unused = self._vars.keys() - self._not_of_commands - self.used  # perhaps assigned without `__setattr__`
+            changed = {name for name in unused if self._vars.get(name) is not before.get(name, ABSENT)}
+            changed -= self._not_of_commands
+            changed |= {name for name, old in self._exposed.items() if isinstance(old, list) and old != self._encoded(name)}
+            for name in filter(self.may_be_state, changed - self.used):
+                self.used.add(name)
+                if name in aside:
+                    self._kept[name] = self.first_value(name)
             self.assign(self._kept)
             self._aside, self._kept, self._exposed = (), {}, {}
 
-    def _has_changed_in_place(self, name: str) -> bool:
-        return isinstance(self._exposed.get(name), list) and self._exposed[name] != self._encoded(name)
-
     def _use(self, name: str) -> None:
         self.used.add(name)
-        if name in self._aside and name not in self._unstorable:
+        if name in self._aside and name not in self.unstorable:
+            if name not in self._named:
+                self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
             self._kept[name] = self._value(name)
             self.assign({name: self.first_value(name)})
 
@@ -202,9 +217,11 @@ class Tracker:
     def note_read(self, name: str) -> None:
         """Note that a command is about to read an attribute."""
         if name == "__dict__":
-            self._exposed = self._exposed or {other: self._encoded(other) for other in self._mutable - self.used}
+            self._exposed |= {other: self._encoded(other) for other in self._mutable - self.used - self._exposed.keys()}
         elif name in self._mutable and name not in self.used:
-            self._use(name)
+            now = self._exposed[name] = self._exposed.get(name) or self._encoded(name)
+            if name in self._aside or isinstance(now, Exception) or sum(map(len, now)) > COMPARED_BYTES_MAX:
+                self._use(name)
 
 
 @functools.cache

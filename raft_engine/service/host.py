@@ -88,7 +88,7 @@ class ApplicationHost(Host):
         raft, machine = self.node.raft, self._machine and self._machine.inner
         try:
             if raft is not None:
-                raft.submit_forwarded(machine.raft_forwarded(data) if isinstance(machine, ServedMachine) else data, done)
+                raft.submit_forwarded(machine._raft_forwarded(data) if isinstance(machine, ServedMachine) else data, done)  # noqa: SLF001 (a subclass may have any public name)
                 return
             done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
         except Rejected as error:

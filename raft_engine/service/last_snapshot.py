@@ -4,6 +4,9 @@ The next start may run other code, which must not compute acknowledged results a
 the running engine would miss the entries that are applied meanwhile. So this snapshot is taken after
 the engine has ended, when leadership is handed over and every caller has its answer. If it fails, or
 the process is killed, the next start replays the log as after a crash.
+
+A node that has only computed the commands of other code again takes none. So a start with the right
+version undoes a start with a wrong one.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.api.running_engine import RunningEngine
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError, SnapshotDeferred
-from raft_engine.service.state_machine import ServiceMachine
+from raft_engine.service.state_machine import ServedMachine, ServiceMachine
 from raft_engine.storage.interface import DurableStateMachine, MayTakeLong, NeedsThread, StateMachine
 from raft_engine.types.log_id import BEFORE_LOG
 
@@ -56,13 +59,15 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
             async with asyncio.timeout(LIMIT_S):
                 chunks = await _view(machine)
                 first = await in_thread(next, chunks, None)  # a generator may do all its work here
+            if isinstance(machine.inner, ServedMachine) and (reason := machine.inner._raft_why_log_is_safer()):  # noqa: SLF001 (a subclass may have any public name)
+                raise SnapshotDeferred(reason)  # noqa: TRY301 (one warning for all causes)
             # This thread is never left behind, because it could replace a file of the directory's next owner.
             await in_thread(engine.snapshots.build, applied, membership, _until(deadline, prefixed(first, chunks)))
     except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
         logger.warning(
             "the node stops without a new snapshot, so its next start applies entries again: %s (hint: %s)",
             f"it took more than {LIMIT_S:g} s" if isinstance(error, TimeoutError) else error,
-            "start it with the same version of the application, and take a snapshot before you deploy another",
+            "start it with the version that wrote them, and take a snapshot before you deploy another",
         )
 
 

@@ -91,6 +91,10 @@ class ServedMachine:
         """Return `raft_program` together with a fingerprint of the class's source."""
 
     @abstractmethod
+    def _raft_why_log_is_safer(self) -> str:
+        """Return why the snapshot just taken may lack effects that a replay would restore, or an empty string."""
+
+    @abstractmethod
     def raft_is_upgrading(self) -> bool:
         """Return whether the next entries may convert the whole state, which takes long."""
 
@@ -99,7 +103,7 @@ class ServedMachine:
         """Return the object that carries out the calls of other processes through the handle `raft`."""
 
     @abstractmethod
-    def raft_forwarded(self, data: bytes) -> bytes:
+    def _raft_forwarded(self, data: bytes) -> bytes:
         """Return the data to write for a write that another node has forwarded."""
 
     @abstractmethod

@@ -249,3 +249,23 @@ def test_an_old_result_is_forgotten_but_its_write_is_not(cluster):
         assert is_kept == (item.encode() in b"".join(node.snapshot()))
     assert b"".join(node.raft_content()) == b"".join(cluster.nodes[2].raft_content())
     assert (OutcomeUnknown, "next") == (type(cluster.call(1, take)[1].error), jobs.take())
+
+
+@pytest.mark.parametrize("change", ["dropped session", "raised floor", "restore"])
+def test_forgetting_results_never_changes_a_digest(cluster, change):
+    node, take = cluster.nodes[1], Shared.encode("queue_take", {"name": "jobs"}, now_ms=0)
+    sessions = [cluster.call(1, OPEN)[1] for _ in range(2)]
+    _, earlier = cluster.snapshot(1)
+    for session in sessions:
+        cluster.call(1, write_data(session, 1, 1, take))
+    node.raft_announcer.forget_results()
+    if change == "dropped session":
+        node.raft_state.sessions.replace(b"\x90")
+    elif change == "raised floor":
+        cluster.call(1, write_data(sessions[0], 2, 2, take))
+    else:
+        node.restore(earlier, node.applied())
+    before = b"".join(node.raft_content())
+    cluster.clock.advance(660)
+    node.raft_announcer.forget_results()
+    assert before == b"".join(node.raft_content())

@@ -96,11 +96,56 @@ def test_a_local_attribute_stays_out():
     assert 0 == cluster.restarted(cls, cluster.snapshot(1))._count
 
 
-def test_data_that_cannot_be_stored_fails_the_snapshot_and_not_the_command():
+def test_data_that_only_a_function_uses_is_left_out_with_a_warning_if_it_cannot_be_stored(caplog):
     cls, cluster = cluster_with(lambda app: next(app._ids))
     assert 0 == cluster.client(cls).run()
-    with pytest.raises(TypeError, match=r"App\._ids"):
-        cluster.snapshot(1)
+    assert cluster.snapshot(1)
+    assert "App._ids" in caplog.text
+    assert "_ids" in cluster.nodes[1]._raft_why_log_is_safer()
+
+
+def test_a_list_that_a_function_only_reads_is_not_replaced():
+    cls, cluster = cluster_with(lambda app: len(app._items))
+    items = cluster.nodes[1]._items
+    items.append("of this process")
+    cluster.client(cls).run()
+    cluster.nodes[1].restore(cluster.snapshot(1)[1], at(1, 2))
+    assert cluster.nodes[1]._items is items
+
+
+@pytest.mark.parametrize("size", [1, 5000])
+def test_a_change_that_follows_a_read_is_stored(size):
+    added = []
+    cls, cluster = cluster_with(lambda app: app._items.extend(added))
+    cluster.nodes[1]._items = [0] * size
+    cluster.client(cls).run()
+    added.append(1)
+    cluster.client(cls).run()
+    assert [0] * size + [1] == cluster.restarted(cls, cluster.snapshot(1))._items
+
+
+def two_processes(**of_second):
+    """Return the first node of a cluster of one class, after a command has assigned its attribute `link`."""
+    cls, _ = cluster_with(lambda app: setattr(app, "link", 1))
+    first, second = cls(), cls()
+    first.link = None
+    vars(second).update(of_second)
+    MemoryCluster({1: lambda: first, 2: lambda: second}).client(cls).run()
+    return first
+
+
+def test_an_attribute_that_another_process_cannot_store_is_not_set_aside():
+    assert 1 == two_processes(link=threading.Lock()).link
+
+
+def test_an_attribute_that_another_process_lacks_is_set_aside_with_a_warning(caplog):
+    node = two_processes()
+    assert (None, True) == (node.link, "App.link is missing" in caplog.text)
+    assert {node.raft_program()} == {one.interface_id for one in node.raft_state.programs.by_id.values()}
+
+
+def test_a_class_may_have_the_name_raft_forwarded():
+    assert 0 == cluster_with(id, __annotations__={"raft_forwarded": int})[0]().raft_forwarded
 
 
 def test_a_lock_is_left_out_with_a_warning(caplog):

@@ -18,6 +18,7 @@ from raft_engine.service import last_snapshot
 from raft_engine.storage.log_reading import newest_snapshot
 from tests.loopback import TIMING, free_members
 from tests.polling import DEADLINE_S, until
+from tests.service.lottery import Lottery, edited
 from tests.service.services import Counter
 from tests.service.test_comparison import node_of
 
@@ -120,3 +121,15 @@ async def test_a_snapshot_that_fails_leaves_the_log_to_the_next_start(started, m
     assert "without a new snapshot" in caplog.text
     await services.start()
     assert 7 == await (await services.leader()).read(lambda counter: counter.value)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+async def test_code_that_has_only_replayed_the_commands_of_other_code_saves_nothing(started, has_written):
+    services = await started(1, machine=Lottery, config=Config(**TIMING, snapshot_logs_since_last=0))
+    await (await services.leader()).state_machine.draw()
+    await services.stop()
+    await services.start(1, state_machine=edited, config=Config(**TIMING))
+    lottery = (await services.leader()).state_machine
+    await (lottery.draw() if has_written else lottery.look(id))
+    await services.stop()
+    assert has_written == (newest_snapshot(services.directory(1)) is not None)
