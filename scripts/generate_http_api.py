@@ -19,37 +19,26 @@ PAGE: Final = Path("docs/http-api.md")
 EXAMPLES: Final = {
     "GET /v1/events": "-N $NODE/v1/events",
     "POST /v1/trigger/elect": "--json '{\"pre_vote\": true}' $NODE/v1/trigger/elect",
-    "POST /v1/trigger/snapshot": '-X POST "$NODE/v1/trigger/snapshot?wait=1m"',
     "POST /v1/trigger/purge-log": "--json '{\"upto\": 1200}' $NODE/v1/trigger/purge-log",
     "POST /v1/trigger/transfer-leader": "--json '{\"to\": 2}' $NODE/v1/trigger/transfer-leader",
     "POST /v1/trigger/allow-next-revert": '--json \'{"to": 3, "ttl_ms": 600000}\' $NODE/v1/trigger/allow-next-revert',
     "POST /v1/init": '--json \'{"members": {"1": {"raft": "10.0.0.1:7101", "management": "http://10.0.0.1:9101"}}}\' $NODE/v1/init',
-    "PUT /v1/new-cluster": '-X PUT --json \'{"checksum": "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=", '
-    '"size_bytes": 3826}\' $NODE/v1/new-cluster',
     "PATCH /v1/runtime-config": "-X PATCH --json '{\"enable_elect\": false}' $NODE/v1/runtime-config",
     "POST /v1/barrier": "--json '{\"exclude\": [3]}' $NODE/v1/barrier",
     "POST /v1/backup": '-X POST "$NODE/v1/backup?wait=1m"',
     "GET /v1/backup/{id}": "-OJ $NODE/v1/backup/8a3f01c29be47d50",
     "POST /v1/node/wipe": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"recover_until": {"term": 4, "node_id": 1, "index": 3731}}\' $NODE/v1/node/wipe',
-    "POST /v1/node/restore": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
-    '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/restore',
-    "POST /v1/node/retire": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
-    '"incarnation": "56c0822f3d0e4b6f9a1c7e52b8d4f013"}\' $NODE/v1/node/retire',
-    "POST /v1/node/remove-retired": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
-    '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/remove-retired',
     "POST /v1/membership/learners": '--json \'{"id": 4, "raft": "10.0.0.4:7101", '
     '"management": "http://10.0.0.4:9101"}\' $NODE/v1/membership/learners',
     "POST /v1/membership/voters": '--json \'{"add": [4], "remove": [3]}\' $NODE/v1/membership/voters',
-    "POST /v1/membership/addresses": '--json \'{"id": 4, "raft": "10.0.0.5:7101", '
-    '"management": "http://10.0.0.5:9101"}\' $NODE/v1/membership/addresses',
     "PUT /v1/kv/{key}": "-X PUT --data-binary hello $NODE/v1/kv/greeting",
     "GET /v1/kv": '"$NODE/v1/kv?prefix=gr&limit=10"',
     "DELETE /v1/kv": '-X DELETE "$NODE/v1/kv?prefix=sessions/&upto_revision=1200"',
     "POST /v1/kv": '--json \'{"ops": [{"op": "check", "key": "a", "revision": 4}, '
     '{"op": "put", "key": "b", "value_base64": "eA=="}]}\' $NODE/v1/kv',
 }
-"""What follows `curl -s` for each route that needs more than its method and path."""
+"""What follows `curl -s` in the examples. A route that is called like its neighbour has none."""
 _COMMON_FIELDS: Final = ("expect",)
 _COMMON_PARAMETERS: Final = ("expect", "forward", "Idempotency-Key", "wait")
 """Of requests that change something; described once, above the routes."""
@@ -76,12 +65,14 @@ def page() -> str:
         for one in operation["parameters"]
         if one["in"] == "query" and one["name"] not in _COMMON_PARAMETERS
     }
+    routes = "\n".join(line for name, each in operations.items() for line in _route(name, each, schemas, common))
+    explained = {"Problem", *re.findall(r"\w+", routes)}
+    named = _named_schemas(operations.values(), schemas)
     blocks = {
         "queries": "\n".join(f"- `{name}`: {text}" for name, text in sorted(queries)),
-        "routes": "\n".join(line for name, each in operations.items() for line in _route(name, each, schemas, common)),
-        "replies": "\n".join(
-            line for name in _named_schemas(operations.values(), schemas) for line in _body(name, schemas[name])
-        ),
+        "routes": routes,
+        "replies": "\n".join(line for name in named if name in explained for line in _body(name, schemas[name])),
+        "parts": "\n".join(f"- **{name}** `{{{_fields(schemas[name])}}}`" for name in named if name not in explained),
         "errors": "\n".join(_errors(common)),
     }
     return filled(PAGE, blocks)

@@ -96,7 +96,7 @@ def _command(name: str, command: Any, context: Any, of_group: Container[tuple[st
     if timeout := own_timeout(command):
         options.append(("--timeout TIME", timeout))
     yield from _listed([*help_records(command, context, "argument"), *options])
-    if example_of(name) != f"raftctl {name}":
+    if " -" in example_of(name):  # An example without options would only repeat the arguments.
         yield from [f"Example: `{example_of(name)}`", ""]
 
 
