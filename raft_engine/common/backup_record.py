@@ -1,5 +1,14 @@
 """The record of the last backup: one key in the cluster, which `raftctl backup save` writes and
 which nodes and raftctl read.
+
+The key `raftctl/backup` holds one JSON object with these fields:
+
+- `taken_at`: the time, in RFC 3339 with a zone.
+- `last_log_id`: `term`, `node_id` and `index` of the last entry in the backup.
+- `size_bytes`, `sha256`: the size and checksum of the whole file.
+- `host`, `path`: where it was saved.
+- `cluster_id`: the cluster that was backed up; may be absent. A record of another cluster, inherited
+  through a restore, does not count.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """The record of a runbook's run. It is the value of the cluster lock, which raftctl writes and
 which nodes and raftctl read.
+
+The key `raftctl/lock` holds a `Holder` as a JSON object. The key is deleted at the end of the run,
+unless the run needs attention. A value that is not such an object counts as an expired lock.
+`Stage.goal` is a SHA-256, and `RunProgress.facts` has the journal's facts without command lines.
 """
 
 from __future__ import annotations

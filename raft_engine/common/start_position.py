@@ -4,6 +4,9 @@ Revisions and sessions are log indexes, and terms serve as fencing tokens, so no
 be used twice. The old cluster may have used more numbers after the backup, and another cluster may
 be made from the same backup. The first numbers are therefore derived from the clock. An ordinary
 cluster begins with 1, and never catches up with the clock.
+
+The log of a new cluster is empty, and is purged up to an entry that never existed. That entry's index
+is the number of microseconds since 2025, and its term is the number of tenths of a second.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ is written.
 `encode_…` is for callers, and explains what is wrong with a command. `decode_command` runs on every
 node: data that it rejects is a `BadCommand` on all nodes, so the limits of `decode_command` are
 part of the format.
+
+The kind of an operation is 0 for put, 1 for delete and 2 for check.
+
 Source: etcd `Txn` (compare, then operations).
 """
 

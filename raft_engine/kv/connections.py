@@ -46,6 +46,10 @@ a test for each gap.
 - Any page of a file that still has format 1, unless it holds the row that is read. This is found by the
   conversion's check, or the next scrub.
 
+The alternatives to the checksum VFS cost more. A VFS in Python for all connections would make the
+writing thread wait for the GIL at every page. A custom VFS in C would be missing from installations
+without a compiler.
+
 Source: sqlite.org/cksumvfs.html; docs/internals/design.md.
 """
 

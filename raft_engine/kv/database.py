@@ -5,6 +5,11 @@ write-ahead log is synced before each checkpoint and not at each commit (`synchr
 power failure may remove the newest transactions, but only as a whole, and the node's log still has
 their entries, because that log is purged only after `sync`. Each read verifies the CRC of its row.
 In format 2, a read also verifies every page that it passes, so that an absent key is verified too.
+
+After a crash the file may be old, but it must never be torn. That rules out `synchronous=OFF`, and LMDB
+with `MDB_NOSYNC`. The store runs each checkpoint itself, because SQLite would not report a failed sync
+in an automatic one.
+
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/design.md.
 """
 

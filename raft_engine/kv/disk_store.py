@@ -32,6 +32,8 @@ from a leader, and the converted copy of a file of format 1, replace the old fil
 point (a checkpoint snapshot) syncs the database right after a commit, in the writing thread. An
 idle store commits an empty layer every second, so that the work that follows each commit still
 runs.
+
+A layer is written every 2 s, or after 6 MiB. If 18 MiB are waiting, the node pauses applying entries.
 """
 
 from __future__ import annotations

@@ -5,6 +5,17 @@
     meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
 
 Format 1 has neither page checksums nor the cluster id.
+
+The `crc` of an item covers its key and value, and uses its revision as the initial value. The `crc` of
+a remembered result covers its key, fingerprint and result, and uses its number as the initial value.
+The `crc` of the single row of `meta` covers the fields from `format` to `window_to`, as text. `term`,
+`node_id` and `log_index` identify the last applied entry, and are written in the same transaction as
+that entry's effect.
+
+In format 2, the last 8 bytes of each page are the checksum of SQLite's checksum VFS, and byte 20 of the
+file is 8. `cluster_id` is empty until the first write that knows it. Each commit removes up to 256 free
+pages (`auto_vacuum = FULL`), whereas the first commit of 0.4.0 removes all of them. In format 1, which
+releases up to 0.3.0 write, free pages stay in the file.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ So each commit writes two numbers into the header of page 1: a random *tag* (`us
 tag that the file itself has at that moment (`application_id`). The file can only ever hold one of
 these two, however much of the log has been moved into it. The tag is drawn anew whenever the file is
 opened with an empty log, because a rejoin gives a node an exact copy of the leader's file.
+
+Releases before 0.4.0 leave both numbers at zero.
+
 Source: sqlite.org/fileformat2.html, section 1.3; docs/internals/design.md.
 """
 

@@ -19,7 +19,10 @@ is empty if the node may work with both, and is missing before version 0.5. With
 store or replicated class stops at the first data of the other kind. A custom state machine is not
 protected in that case.
 
-Described in docs/internals/formats.md.
+The mark is the file `log/kind`. It has one line without a checksum, `store` or `application`. A start
+or a recovery with the other kind of state machine raises `WrongDirectory`. `MemoryStore` and
+`DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state machine that subclasses
+or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
 """
 
 from __future__ import annotations

@@ -7,6 +7,18 @@
 
 So the state machine is never older than the newest point, except during an installation, which the
 next start completes.
+
+If the state machine is older than the point, the node looks for `snapshots/ID.state`. That file holds
+the database exactly as it was after `last_log_id` was applied, and becomes the next `sm/state-<n>.db`.
+If that file is missing too, the node does not start.
+
+A cluster with fewer than three voters keeps full snapshots. A node that was restored from a backup
+begins its full snapshot within ten seconds. That node waits longer if the cluster has learners, because
+the cluster is still growing.
+
+Checkpoint snapshots are cheap, but after the purge a slow follower needs the whole state. So they are
+taken only as often as if each were a full snapshot written at 10 MB/s.
+
 Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; docs/internals/design.md.
 """
 

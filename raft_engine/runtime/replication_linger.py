@@ -11,6 +11,10 @@ Rules:
 3. Without a new batch, held entries leave after `replication_linger_ms`. So that is the longest
    time that a write loses if a faster node stalls.
 To the core this is a network that delays messages, so no rule of consensus depends on it.
+
+Stale reads on a spare lag by up to `replication_linger_ms`, and an election can take one more heartbeat
+interval.
+
 Source: the "thrifty" mode of Paxos (Moraru et al., EPaxos, SOSP 2013);
 docs/internals/design.md.
 """

@@ -12,6 +12,13 @@ An earlier version answers the empty chunk without a format, and so gets a full 
 sends the empty chunk again after each timeout, until there is a shipment. A target that has
 rejected a file also answers without a format. After a second rejection, the target gets only empty
 chunks for a while.
+
+The field `takes` of the answer names the format: `raft_engine.kv/2`, or `raft_engine.kv/1` from version
+0.3.0. If the leader's file has that format, the leader sends its bytes as the chunks of a new point
+with the file's entry and size. Otherwise the chunks are the bytes of a full snapshot's file. After
+receiving a damaged snapshot, a node leaves `takes` empty until another snapshot is installed.
+
+If a target rejects a snapshot, the leader verifies its own data, and then sends the data row by row.
 """
 
 from __future__ import annotations

@@ -10,6 +10,21 @@
 `core/damage.py` has the consequences. The findings are also kept in a file beside the state machine's
 data, so a restart does not forget them, and whatever replaces that data removes the findings. A failed
 read proves nothing about the data, so it is not kept, and has an alarm of its own.
+
+These rules complete those of the core:
+
+- A damaged node takes no full snapshot, which would replace its last intact one.
+- A damaged leader chooses its successor itself, because only the leader knows the fitness of all
+  voters.
+- A halted node restarts its engine only after reading its whole state without an error, because a
+  failed start would cost the cluster a voter. Proven damage outlasts that restart. An application that
+  passes an object as its state machine stays halted, as the object may hold part of a batch.
+- Each node judges itself by the voters' digests, so a damaged leader cannot blame a healthy node.
+- A refused read gets the code `recovering`, after which released clients try another node. Digests
+  travel in the request for a member's status, because a new kind of message would break the connection
+  to an earlier release.
+- One read both verifies the data and computes the digest. An idle cluster writes no entry for the
+  comparison, because scripts may rely on an idle log staying unchanged.
 """
 
 from __future__ import annotations

@@ -11,7 +11,10 @@ is recovering from, which may be restored. A log that was never wiped has no gen
 The generation of the retired log is cleared before the new log holds an entry beyond the barrier. If an
 operator moves the retired log back by hand, the node continues with that log and keeps recovering.
 
-Described in docs/rejoin.md and docs/internals/formats.md.
+A generation consists of a time in UTC and 64 random bits. The log's copy is the file `log/generation`,
+and the node refuses to start if the two copies differ.
+
+Described in docs/rejoin.md.
 """
 
 from __future__ import annotations

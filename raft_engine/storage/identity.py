@@ -5,6 +5,12 @@ The incarnation is random and generated once, when the directory is created, so 
 never gets its old incarnation again. The boot counter rises durably with every start, so that a
 directory restored from an older copy can be distinguished from the directory that ran last. The
 creation time of the hard state's file shows whether the directory was copied since its last start.
+
+The node refuses to start if node.toml names another `cluster` or `node_id`. In the file, `incarnation`
+has 32 hex digits, `birth` is `blank`, `prepared` or `started`, and `hard_state_created_at` is in
+nanoseconds. `copied` is empty, `moved`, or `running` for a copy of a running node. `types/replaced.py`
+has the items of `known` and `replaces`.
+
 Source: docs/internals/design.md.
 """
 

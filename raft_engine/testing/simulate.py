@@ -10,6 +10,12 @@ chart of the last steps, and the command that repeats exactly this run (`failure
 The last lines list how often each kind of fault occurred, and the pairs of kinds that occurred
 together least.
 The exit code is 1 if any seed failed.
+
+During a stall of a disk, a healthy majority must resume writes within `stall_timeout_ms` and 7 seconds.
+
+`--without` and `--only` select faults by their numbers, `--minimise S` searches for S seconds, and
+`--rows N` sets the length of the chart.
+
 Source: TigerBeetle VOPR; FoundationDB simulation.
 """
 

@@ -16,6 +16,22 @@ the dialer learns that the node was replaced; then it ends the connection. Hands
 JSON after a length and a magic word, so that any version can read them. They are small, and nothing
 else is read before them.
 etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
+
+A `StatusReply` has the status as in `GET /v1/status`. A node of version 0.1.0 closes the connection
+instead of answering. The reply to `digest_at` is an object with `program`, `digest`, `parts`,
+`is_coming` and `has_passed`, or null if the engine is stopped. A `digest_at` of 0 asks the leader to
+append an entry at which every node computes its digest. Versions before 0.4 ignore the field.
+
+With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a
+dialer uses TLS. A TLS handshake begins with `16 03` and a third byte that is not 0. Read as a length,
+those bytes would exceed the bound of a handshake message, so TLS cannot be mistaken for plaintext.
+
+Both sides present certificates. The acceptor's certificate must have the DNS name `node-ID.DOMAIN` of
+the member that was dialed. The dialer's certificate must have the name for the `node_id` in its
+handshake. For `bootstrap` and `forward`, the name of any node is enough.
+
+A dialer in plaintext gets `refused`, unless `tls.mode` is `allow`. With `allow`, a node also dials in
+plaintext if the other side does not answer with TLS.
 """
 
 from __future__ import annotations

@@ -23,6 +23,12 @@ other names, so every node that knows a later boot refuses the copy.
   back, so the copy's boot does not outdate the original. The voters durably drop this exception
   before they confirm the copy.
 
+A hello carries the last sixteen boots. When a peer connects for the first time after a start, the node
+first dials the peer's configured address. The node accepts the incoming connection only if the same
+process answers at that address. A wiped node does not know the members' current addresses. Until its
+log contains those addresses, the wiped node cannot verify its leader. It follows that leader anyway,
+but does not vote for it.
+
 Source: docs/internals/design.md.
 """
 

@@ -6,6 +6,9 @@ white space, so programs and earlier versions of raftctl see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts the lines in a temporary file, so the
 input may be a pipe, and may be larger than memory. The format is described in docs/internals/formats.md.
+
+The first line of an export has one tab before its closing brace, and the last line has two. If the
+export has only one line, that line has three tabs.
 """
 
 from __future__ import annotations

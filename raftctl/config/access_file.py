@@ -1,7 +1,10 @@
 """The access file: a context with the CA and one client's credential inside, to hand to a colleague.
 
 The file has no paths and no driver commands, so an import can neither read another file nor run anything.
-Source: docs/internals/formats.md.
+
+The file is TOML with mode 0600, and has the keys of `AccessFile`. Any other key is an error. The
+version of the format is 1. Without `cacert`, the system's CAs are used. The credential is either `cert`
+and `key`, or `token`. `tests/raftctl/golden/access-1` has examples.
 """
 
 from __future__ import annotations

@@ -2,6 +2,13 @@
 
 The data is in one JSON file in the state directory. If that file cannot be written, nothing is remembered,
 and a warning says so.
+
+`known-clusters.json` is one JSON object, with the key `NAME in FILE` for each context and its
+configuration file. A missing or unreadable file counts as empty. An empty `id` means that no cluster is
+known. In that case, `name` is kept only if `context use` has unbound the context.
+
+Version 0.2 writes the context's name alone as the key. raftctl falls back on such an entry if one of
+the context's endpoints is among the entry's `nodes`.
 """
 
 from __future__ import annotations

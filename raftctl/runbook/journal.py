@@ -8,6 +8,30 @@ started. The line is cut off when the run is resumed. Rules:
 1. The process that has the file open for writing holds the file's lock, so only one process executes the run.
    The lock ends with the process.
 2. The file contains everything that the run needs, so the run can be resumed on another machine.
+
+The file is `runs/RUN.jsonl` in the state directory, with mode 0600. Every record has these fields:
+
+- `seq`, `at`: the number of the line, from 1, and the time.
+- `event`: what happened; further fields depend on it.
+- `prev`: the `sha256` of the previous line; 64 zeros in the first.
+- `sha256`: always last: the SHA-256 of the line without this field, the comma before it and the
+  newline.
+
+The events have these further fields:
+
+- `run_begun`: those of `RunBegun`.
+- `step_begun`, `step_done`, `step_failed`: `step`; when done `facts` and `summary`; when failed `code`
+  and `message`.
+- `facts`, `note`: `step`, and `facts` for later steps or a `message` for people.
+- `undoing`, `no_way_back`: `why` the run is undone, or why it can no longer be.
+- `undo_begun`, `undo_done`, `undo_failed`: `step`; when failed `code` and `message`.
+- `run_resumed`: `operator`, `version`, `undo`.
+- `run_ended`: `outcome`, `exit_code`, and a `receipt` or a `message`. The outcomes `finished_elsewhere`
+  and `taken_over` close a run that another run has finished or continued.
+
+Any mismatch other than an incomplete last line makes the journal damaged, and the run cannot be
+resumed. A higher version is refused.
+
 Source: docs/internals/design.md; write-ahead logging.
 """
 

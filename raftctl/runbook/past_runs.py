@@ -4,6 +4,10 @@ A journal is on one machine, so it cannot answer three questions: has another op
 this node already rejoined with a new directory, and did it need a rebuild yesterday, too? So a run that takes
 over another run, or that repairs a node, adds an entry to this key. Other runs write nothing. Only the holder
 of the lock writes, and no rule that protects data depends on an entry.
+
+The value is a JSON array of the last 50 entries. A value that is not such an array counts as an empty
+array.
+
 Source: docs/runbooks.md.
 """
 

@@ -12,6 +12,9 @@ A case has four parts:
 Without `--all`, every place gets every fault, and the other two parts are drawn from the seed. The
 outcome is judged by the nodes, never by what raftctl reports. After each case the faults stop, and
 `doctor --fix` must lead to a healthy cluster that has every acknowledged write.
+
+Exit code 0 must mean that the effect exists, and a rollback must leave the node running. No run may
+stop a node that the quorum needs.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

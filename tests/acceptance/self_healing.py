@@ -6,6 +6,10 @@ The timer fires after each fault until the cluster is healthy, and once more on 
 where it must fix nothing. Each automatic rebuild is followed by a plain `rejoin-node` of the same node,
 so that both meet the same load. The campaign prints the median time of each. Both times begin with the
 start of raftctl, and end when the node serves.
+
+The campaign breaks one node at a time: it flips a bit, empties the node's directory, puts back an older
+copy of the directory, stops the engine, or kills a rejoin. Each time, the cluster must become healthy
+again and keep every acknowledged write.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

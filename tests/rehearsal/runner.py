@@ -12,6 +12,12 @@ same clients and a watcher.
 A table shows the longest pause of each event, which is the longest time that a write took with its
 retries. The pauses are not asserted. `build/rehearsal/` keeps the commands, their output and the
 journals. To add an event, write a function in `tests/rehearsal/events/` and list it in `EVENTS`.
+
+Each command and each hint is typed once, and must exit as documented. After each event, this must hold:
+
+- No acknowledged write is missing. No client got a stale value, or an error that it may not retry.
+- According to systemd, no service has exited or restarted, unless the event asked for that.
+- The digests of all nodes are equal, and `doctor` finds no problem.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

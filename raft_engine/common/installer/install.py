@@ -2,6 +2,9 @@
 
 Every change is atomic or can be repeated, so a second call finishes one that was killed. What the files
 cannot show is in /etc/raft/installed.json: see `_Record`.
+
+Without a readable `installed.json`, the machine is treated as set up by hand. Unknown fields are
+ignored.
 """
 
 from __future__ import annotations
@@ -53,7 +56,8 @@ class _Record:
 
     Attributes:
         sent: The settings that were sent last. Where node.toml differs from them, it was edited.
-        credentials: The credentials that the machine has had.
+        credentials: A name for every token and certificate that the machine has had, and the ids of revoked
+            tokens, so that none returns unnoticed.
         outdated: systemd's id of a start of the service after which its software or settings were changed.
         is_complete: False from the first change until the node and systemd were told of the last one.
     """

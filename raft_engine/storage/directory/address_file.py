@@ -4,6 +4,10 @@ configuration still has their old addresses.
 When most members have moved at once, no leader can be elected to change the configuration. An
 operator gives the new addresses to each node, and the next leader writes them into the
 configuration.
+
+`raft-engine set-address` writes this file for members that moved while there was no leader: `{"ID":
+{"raft": …, "management": …}}`. The file overrides the cluster's configuration until the configuration
+has the same addresses. The file is then removed. Earlier versions ignore the file.
 """
 
 from __future__ import annotations

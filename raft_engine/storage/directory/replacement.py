@@ -6,7 +6,14 @@
 
 This is used to start a new cluster, and to restore the old data. Files are only moved, never
 overwritten or removed.
-Described in docs/disaster.md and docs/internals/formats.md.
+
+`raft-engine new-cluster` builds a directory in `incoming/`. It then writes `replacement.json`, which
+names the directories of the new data (`comes`) and of the old data (`goes`), the `parts` to move in,
+and `replaced`. `replaced.json` in `goes` has the new `incarnation`, the end of the new log in `begins`,
+and `why`. As long as no client has written an entry after `begins`, `raft-engine restore` can bring the
+old directory back.
+
+Described in docs/disaster.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The file in which a node records the known problems of its state machine."""
+"""The file in which a node records the known problems of its state machine.
+
+The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage.
+"""
 
 from __future__ import annotations
 

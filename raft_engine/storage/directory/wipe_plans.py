@@ -19,6 +19,9 @@ is also stored beside retired data, so that the data can be restored.
 
 When a wipe is complete, its `wipe.json` moves into the directory of the retired data as `retired.json`.
 Version 0.1.0 kept the name `wipe.json`, and wrote no generations.
+
+These JSON files have no checksum. They are replaced atomically, and the node checks the directories
+that they name.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 The marks durably list which segments must exist. If a segment is missing or does not follow the
 previous segment, or if durable records are altered, acknowledged entries are lost and the log must
 not be used.
+
+If a segment and the marks have different owners, one of the two files comes from another data
+directory, and the node does not start. Releases before 0.4 leave the owner at 0, which matches every
+owner.
+
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 

@@ -6,6 +6,9 @@ directory of the log and moves with that directory: a wipe moves the record to t
 the undo of the wipe moves it back. The record is removed when the segment that it names was purged
 or replaced by a snapshot. Protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes
 damage from loss, too.
+
+`damage.json` is one JSON object with the fields `format`, `checksum` (as in `identity.json`) and
+`damage`, which is a `DamageNote`. Its `found_at` is a time in UTC.
 """
 
 from __future__ import annotations

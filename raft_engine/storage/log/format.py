@@ -13,7 +13,7 @@ invalid record means:
 Searching for a later valid record instead would report corruption when a power failure kept the
 second page of the last batch and lost the first. In version 2 a record is accepted only if its
 batch is complete according to its seal, or if seals or marks say that it was durable: anything else
-may be an older entry.
+may be an older entry. The second condition is needed because a truncation may cut a batch.
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 

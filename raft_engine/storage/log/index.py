@@ -11,6 +11,9 @@ segments have random salts, so after a truncation and new writes the index no lo
 record is read, its own checksum decides; `content_crc` shows whether any byte of the segment has
 changed. The summary is what etcd and LevelDB rebuild at each start, and the table is a dense form
 of Kafka's offset index.
+
+A node trusts the index only if the header, the size, the last entry and the next segment's salt match
+the files.
 """
 
 from __future__ import annotations

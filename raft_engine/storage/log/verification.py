@@ -4,6 +4,9 @@ records.
 A start decodes no old records. The start compares the bytes of as many segments as its budget
 allows with the checksums in their indexes. The other segments are verified while the node runs, and
 when a reader finds damage.
+
+The node verifies the newest 256 MiB at startup, and the rest in the background with at most a tenth of
+a core.
 """
 
 from __future__ import annotations
