@@ -15,7 +15,7 @@ from raftctl.cluster.etcd_vitals import PeerUrl, Vitals
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.views.cluster import headline
-from tests.raftctl.test_etcd_polling import Replies, client_of, observe
+from tests.raftctl.etcd_replies import Replies, client_of, observe
 
 LARGE = 1 << 30
 COMPARE = "verify digest --timeout 10m"
