@@ -125,8 +125,9 @@ LIMITS: Final = {
             "sessions of connected processes",
             f"{state.SESSIONS_MAX:,}",
             (
-                "The least recently used is dropped, and its process opens another. Results are kept for 11 to 22 minutes. "
-                "A call raises `OutcomeUnknown` only if the process was retrying it at that moment."
+                "The least recently used session is dropped, and its process opens another. "
+                "A call raises `OutcomeUnknown` only if the process was retrying it at that moment. "
+                "A session keeps the result of a call for 11 to 22 minutes."
             ),
         ),
     ],

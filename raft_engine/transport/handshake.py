@@ -18,8 +18,8 @@ else is read before them.
 etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
 
 A `StatusReply` has the status as in `GET /v1/status`. A node of version 0.1.0 closes the connection
-instead of answering. The reply to `digest_at` is an object with `program`, `digest`, `parts`,
-`is_coming` and `has_passed`, or null if the engine is stopped. A `digest_at` of 0 asks the leader to
+instead of answering. The reply to `digest_at` is a `DigestAnswer` (`types/comparison.py`) as an
+object, or null if the engine is stopped. A `digest_at` of 0 asks the leader to
 append an entry at which every node computes its digest. Versions before 0.4 ignore the field.
 
 With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a

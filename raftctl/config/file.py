@@ -86,7 +86,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     """kubeadm's static pod of etcd, for the driver `kubeadm`; it names the data directory."""
     driver: str | None = None
     """Driver of each node that has no table of its own: `http` (default), `ssh`, `local` or `manual`. On etcd, it
-    also replaces the default in a table.
+    also applies to a node whose table has the default driver.
     """
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id: the next table."""
