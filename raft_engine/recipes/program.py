@@ -88,6 +88,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
             None before version 5.
         unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
             between the processes of one version.
+        indirect: Pairs of a command and an annotated attribute that it changes only in a function
+            to which it passes `self`. They are not in `changes`, which must equal that of 0.4.0.
     """
 
     commands: dict[str, Signature]
@@ -97,11 +99,12 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     changes: dict[str, list[str]]
     held: list[str] | None = None
     unstorable: list[str] = []
+    indirect: list[tuple[str, str]] = []
 
     @functools.cached_property
     def interface_id(self) -> str:
         """The id of the part that depends only on the class."""
-        return msgspec.structs.replace(self, held=None, unstorable=[]).id
+        return msgspec.structs.replace(self, held=None, unstorable=[], indirect=[]).id
 
     @functools.cached_property
     def all_attributes(self) -> set[str]:
@@ -207,11 +210,10 @@ def describe(
 
     uses = used_by_commands(owner)
     undeclared = {name for name in uses.own | uses.own_read if may_be_state(owner, name)}
-    mutable = {name for name, annotation in attributes.items() if annotation not in SCALARS}
 
     def changes(method: Method[..., Any]) -> list[str]:
         own = used_by_commands(owner, method.name)
-        return sorted((own.own & {*attributes, *undeclared}) | (own.opened & mutable))
+        return sorted(own.changed(attributes) | (own.own & undeclared))
 
     return Program(
         {method.name: signature(method) for method in commands},

@@ -43,11 +43,9 @@ class Replay:
         writer = state.programs.by_id.get(call.program, own)
         lacking = writer.missing_in(own).difference(call.without, self._local)
         if lacking and call.name in writer.changes:
+            indirect = [name for command, name in writer.indirect if command == call.name]
             # An attribute of `held` is stored only if commands use it, and any command may do so.
-            lost = lacking & {
-                *writer.changes[call.name],
-                *(name for name in writer.held or () if name in state.foreign_names),
-            }
+            lost = lacking & {*writer.changes[call.name], *indirect, *(state.foreign.keys() & (writer.held or ()))}
             if lost and state.version >= TRACKED:
                 raise MissingAttribute(
                     f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
@@ -60,10 +58,5 @@ class Replay:
     def _warn(self, call: ExactCall, index: int, difference: str) -> None:
         if difference not in self._warned:
             self._warned.add(difference)
-            logger.warning(
-                "entry %d (%s) is applied although %s; if the versions of a command differ in their effect, "
-                "acknowledged data changes, so test them with check_upgrade",
-                index,
-                call.name,
-                difference,
-            )
+            risk = "acknowledged data changes only if the versions differ in their effect, so test them with check_upgrade"
+            logger.warning("entry %d (%s) is applied although %s; %s", index, call.name, difference, risk)

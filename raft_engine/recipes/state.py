@@ -69,7 +69,7 @@ lacks.
 **The state, version 5**
 
 A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text, and
-`expected`, the program of `prepare_deploy`. A program also has `held` and `unstorable`.
+`expected`, the program of `prepare_deploy`. A program also has `held`, `unstorable` and `indirect`.
 """
 
 from __future__ import annotations
@@ -137,6 +137,7 @@ state of version 2.
 """
 _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
+_LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
 
 Methods = Mapping[str, Method[..., Any]]
@@ -217,7 +218,7 @@ class State:
         for name, annotation in self._types.items():
             setattr(machine, name, attributes.first_value(type(machine), name, annotation))
         self.sets = [name for name, annotation in self._types.items() if _may_be_set(annotation)]
-        self._foreign: dict[str, tuple[str, Any]] = {}
+        self.foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
 
     @property
@@ -274,8 +275,12 @@ class State:
     @functools.cached_property
     def full_program(self) -> Program:
         """The program of version 5."""
-        held = sorted(self.tracker.first.keys() - self.interface.attributes)
-        return msgspec.structs.replace(self.interface, held=held, unstorable=sorted(self.tracker.unstorable))
+        held, unstorable = sorted(self.tracker.first.keys() - self.interface.attributes), sorted(self.tracker.unstorable)
+        indirect = []
+        for command, direct in self.interface.changes.items():
+            uses = attributes.used_by_commands(self._machine.__class__, command, deep=True)
+            indirect += [(command, name) for name in uses.changed(self._types).difference(direct)]
+        return msgspec.structs.replace(self.interface, held=held, unstorable=unstorable, indirect=sorted(indirect))
 
     @property
     def program(self) -> Program:
@@ -322,11 +327,6 @@ class State:
         self.versions[CLUSTER] = EXACT
         self.after_command()
 
-    @property
-    def foreign_names(self) -> Collection[str]:
-        """The attributes that this node stores only for other versions of the class."""
-        return self._foreign.keys()
-
     # -- first values ------------------------------------------------------------------------------
 
     def unsettled_values(self) -> bytes:
@@ -360,7 +360,7 @@ class State:
         self.programs = self.programs.with_member(node, announcement.program, code, members, unsettled)
         self.versions[CLUSTER] = max(self.version, version)
         values, foreign = self._read_values([data], self.programs, None)
-        self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
+        self.foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self.foreign
         values = {name: value for name, value in values.items() if name not in settled and self.tracker.is_untouched(name)}
         if any(encoded(value, self.names) != self.tracker.first[name] for name, value in values.items()):
             self.tracker.assign(values)  # all values, because they may share objects
@@ -375,7 +375,7 @@ class State:
         """
         writer = self._writer()
         values = {**self._own(self.sessions.to_bytes()), **self.values()}
-        foreign = {name: value for name, (_, value) in self._foreign.items() if name not in values}
+        foreign = {name: value for name, (_, value) in self.foreign.items() if name not in values}
         self._write(writer, values | foreign, with_types=True)
         chunks = [MARK + bytes([max(self.version, EXACT)]), *writer.finish()]
         if not self.is_exact:
@@ -387,7 +387,7 @@ class State:
         with _without_collections():
             reader = Reader(writer.names, only_check=writer, is_old=writer.names is not self.names)
             for _ in reader.read(writer.frames):
-                if reader.foreign and not self._foreign:
+                if reader.foreign and not self.foreign:
                     raise ValueError(reader.foreign[0][1])
         yield from chunks
 
@@ -421,7 +421,7 @@ class State:
 
     def _write(self, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
         for name, value in values.items():
-            described = attributes.describe(self._types[name]) if name in self._types else self._foreign.get(name, ("",))[0]
+            described = attributes.describe(self._types[name]) if name in self._types else self.foreign.get(name, ("",))[0]
             writer.write(name)
             writer.write(described if with_types else "")
             try:
@@ -456,11 +456,15 @@ class State:
             sessions.replace(values[_SESSIONS])
         versions = msgspec.convert(dict(values[_VERSIONS]), dict[int, int])
         restored = self.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
-        self.sessions, self._foreign, self.programs = sessions, foreign, values.get(_PROGRAMS, Programs())
+        self.sessions, self.foreign, self.programs = sessions, foreign, values.get(_PROGRAMS, Programs())
         self.leases.replace(leases)
         self.versions.clear()
         self.versions.update(versions)
         self.tracker.assign(restored)
+        if EXACT <= self.version < TRACKED:  # 0.3.0 and 0.4.0 left out what only a function changes
+            assigned = attributes.used_by_commands(self._machine.__class__, deep=True).own
+            for name in sorted(filter(self.tracker.may_be_state, assigned - self.tracker.used)):
+                logger.warning("%s.%s begins again with its first value: %s", self.owner, name, _LEFT_OUT_HINT)
         if self.is_exact:
             self.after_command()
 
@@ -468,9 +472,7 @@ class State:
         if head[1] not in (EXACT, RECORDED, TRACKED):
             raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
         chunks = chain((head[2:],), rest)
-        return (
-            self._read_values([*chunks], Programs(), {}) if head[1] == EXACT else self._read_values(chunks, Programs(), None)
-        )
+        return self._read_values([*chunks] if head[1] == EXACT else chunks, Programs(), {} if head[1] == EXACT else None)
 
     def _read_values(self, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
         """Decode the frames of a snapshot or an announcement.
@@ -529,9 +531,8 @@ class State:
         data, which is converted to the classes that the annotation names.
         """
         lost = [problem for found, problem in reader.foreign if getattr(found.shape, "cls", None) is None]
-        has_class = name not in self._types or any(
-            cls not in KINDS and kind_of(cls) for cls in classes_in(self._types[name])
-        )
+        classes = classes_in(self._types.get(name))
+        has_class = name not in self._types or any(cls not in KINDS and kind_of(cls) for cls in classes)
         if not has_class or len(lost) < len(reader.foreign) or all(_is_function(found) for found, _ in reader.foreign):
             return value
         warn_once(self._machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")

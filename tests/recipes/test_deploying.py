@@ -59,6 +59,77 @@ def test_a_node_refuses_an_entry_that_changes_an_attribute_which_it_lacks(edits)
     assert [1, 1] == cluster.restarted(new.Served, snapshot).receipts
 
 
+SHOP = """
+import sys
+from types import SimpleNamespace
+from raft_engine import Replicated, command
+
+helpers = sys.modules[__name__]
+
+def count(order, shop): shop.total += 1
+def note(shop): shop.notes.append(1)
+def number(shop): shop._number += 1
+def look(shop): return shop.total
+def repeat(app, times): repeat(app, times - 1) if times else count(None, app)
+
+class Old(Replicated):
+    @command
+    def place(self) -> None: ...
+
+class New(Replicated):
+    total: int
+    notes: list[int]
+    _number = 0
+
+    @command
+    def place(self) -> None: {effect}
+"""
+
+
+@pytest.fixture
+def shop(effect, tmp_path, monkeypatch):
+    (tmp_path / "deployed_shop.py").write_text(SHOP.format(effect=effect))
+    monkeypatch.syspath_prepend(tmp_path)
+    yield importlib.import_module("deployed_shop")
+    del sys.modules["deployed_shop"]
+
+
+@pytest.mark.parametrize(
+    "effect", ["count(None, self)", "count(shop=self, order=None)", "helpers.note(self)", "repeat(self, 2)"]
+)
+def test_a_rollback_keeps_what_only_a_function_changes(shop):
+    cluster = MemoryCluster({1: shop.New, 2: shop.New})
+    app = cluster.client(shop.New)
+    app.place()
+    with pytest.raises(UnknownCall, match="prepare_deploy"):
+        cluster.restarted(shop.Old, None)
+    prepare_deploy(app, shop.Old)
+    for cls in (shop.Old, shop.New):
+        snapshot = cluster.snapshot(2)
+        app.place()
+        cluster.restart(2, cls, snapshot)
+    assert [1, 1] == [node.total + len(node.notes) for node in cluster.nodes.values()]
+
+
+@pytest.mark.parametrize("effect", ["look(self)", "count(self, SimpleNamespace(total=0))", "id(self)"])
+def test_a_function_that_leaves_an_attribute_alone_stops_no_node(shop):
+    cluster = MemoryCluster({1: shop.New})
+    cluster.client(shop.New).place()
+    cluster.restart(1, shop.Old, None)
+    cluster.client(shop.Old).place()
+
+
+@pytest.mark.parametrize("effect", ["number(self)"])
+@pytest.mark.parametrize(("recipes", "is_stored", "warns"), [(4, False, True), (4, True, False), (5, False, False)])
+def test_an_earlier_snapshot_warns_of_a_counter_that_it_lacks(shop, recipes, is_stored, warns, monkeypatch, caplog):
+    monkeypatch.setattr(announcing, "RECIPES_VERSION", recipes)
+    cluster = MemoryCluster({1: shop.New})
+    if is_stored:
+        cluster.client(shop.New).place()
+    cluster.restarted(shop.New, cluster.snapshot(1))
+    assert warns == ("New._number begins again" in caplog.text)
+
+
 @new_attributes
 def test_a_prepared_rollback_works_beside_writes(edits):
     old, new = version(), version(*edits)
