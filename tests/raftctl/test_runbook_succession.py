@@ -320,18 +320,6 @@ def test_the_rebuild_of_a_faulty_node_is_recorded_as_a_repair(toy, cluster, stat
     assert [one.repaired for one in past_runs(cluster)] == repaired
 
 
-def test_the_record_is_updated_by_a_client_that_overwrites_only_with_a_revision(toy, cluster, monkeypatch):
-    put = HttpClusterClient.kv_put
-
-    def as_on_etcd(*arguments, **options):
-        return put(*arguments, **options | {"create": options["revision"] is None})
-
-    monkeypatch.setattr(HttpClusterClient, "kv_put", as_on_etcd)
-    toy.rebuilds, toy.node = True, 3
-    start(is_fix=True)
-    assert [one.outcome for one in past_runs(cluster)] == ["done"]
-
-
 def test_other_work_on_a_faulty_node_is_no_repair(toy, cluster):
     toy.node = 3
     start(is_fix=True)

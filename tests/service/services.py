@@ -94,3 +94,7 @@ class Services:
 
     def url(self, node_id: int, path: str) -> str:
         return self.members[node_id].management + path
+
+
+def node_of(raft):
+    return raft._close.__self__.node

@@ -19,7 +19,7 @@ from raft_engine.service.program import program_of
 from raft_engine.storage.directory.state_note import Note, read_note, write_note
 from tests.polling import DEADLINE_S, until
 from tests.service.lottery import Lottery, edited
-from tests.service.services import Counter, Services
+from tests.service.services import Counter, Services, node_of
 
 pytestmark = pytest.mark.slow
 
@@ -47,10 +47,6 @@ class Padded(Counter):
 
 class Digested(Padded, SuppliesDigest):
     pass
-
-
-def node_of(raft):
-    return raft._close.__self__.node
 
 
 def alarms(services):

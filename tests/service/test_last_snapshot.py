@@ -19,8 +19,7 @@ from raft_engine.storage.log_reading import newest_snapshot
 from tests.loopback import TIMING, free_members
 from tests.polling import DEADLINE_S, until
 from tests.service.lottery import Lottery, edited
-from tests.service.services import Counter
-from tests.service.test_comparison import node_of
+from tests.service.services import Counter, node_of
 
 pytestmark = pytest.mark.slow
 
