@@ -122,8 +122,14 @@ def test_unconfirmed_data_is_saved_only_on_request(data, node):
     assert (voters.source(2, may_differ=True), len(voters.warnings)) == (2, 1)
 
 
-def test_a_backup_without_a_doubt_needs_no_hash():
-    voters = Voters("aaa")
+@pytest.mark.parametrize(("data", "source"), [("aba", 3), ("???", 2), ("a--", 1)])
+def test_a_small_database_is_compared_before_every_backup(data, source):
+    voters = Voters(data)
+    assert (voters.source(), voters.warnings) == (source, [])
+
+
+def test_a_large_backup_without_a_doubt_needs_no_hash():
+    voters = Voters("aaa", size=LARGE)
     assert (voters.source(), voters.hashed) == (2, [])
 
 

@@ -18,7 +18,7 @@ from raftctl.actions.backup_target import refuse_pipe
 from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.actions.triggers import reachable_status
 from raftctl.advice import FILE, Advice, Command, see
-from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
+from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
@@ -62,7 +62,7 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     """
     if not observed.statuses:
         raise no_answer_error(observed)
-    suspects = _suspects(session, observed, node) if is_in_doubt(observed) else set()
+    suspects = _suspects(session, observed, node) if is_worth_hashing(observed) else set()
 
     def rank(one: NodeStatus) -> tuple[int, ...]:
         return one.node_id in suspects, one.state == State.LEARNER, one.leads, -index_of(one.applied)
@@ -86,7 +86,8 @@ def _suspects(session: Session, observed: Observation, wanted: int | None) -> se
     if (confirmed := agreeing(observed, hashes)) or len({*hashes.values()}) > 1:
         excused = None if wanted in hashes or observed.has_alarm("corrupt") else wanted
         return {status.node_id for status in observed.statuses if status.node_id not in {*confirmed, excused}}
-    session.output.warn(f"the data may be corrupt, and was not compared: {why or 'too few members answer'}")
+    if is_in_doubt(observed):
+        session.output.warn(f"the data may be corrupt, and was not compared: {why or 'too few members answer'}")
     return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
 
 

@@ -13,7 +13,7 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
 from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import is_nearly_full
-from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
+from raftctl.checks.etcd.hashes import agreeing, is_in_doubt, is_worth_hashing
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.http_types import Tls
 from raftctl.client.listening import accepts_connections
@@ -29,8 +29,6 @@ from raftctl.session import Session
 from raftctl.text import human_bytes
 
 _OWN_OPTIONS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state")
-_HASHED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A time limit would not bound the load, because a member finishes a hash that nobody waits for."""
 _READ_FOR_S: Final = 1.0
 """The time limit for reading values. The diagnosis must not add much load to a cluster that is in trouble."""
 
@@ -81,7 +79,7 @@ def _hashes(session: Session, observed: Observation, *, is_thorough: bool) -> tu
     sizes = [status.etcd.in_use_bytes for status in observed.of_members if status.etcd]
     if len(sizes) < 2 and not is_in_doubt(observed):
         return {}, ""
-    if max(sizes, default=0) > _HASHED_BYTES_MAX and not (is_thorough or is_in_doubt(observed)):
+    if not (is_thorough or is_worth_hashing(observed)):
         return {}, f"each member would have to read {human_bytes(max(sizes))}"
     return session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX) / 2)
 

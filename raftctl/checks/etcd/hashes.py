@@ -8,16 +8,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from typing import Final
 
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
+
+_HASHED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""A time limit would not bound the load, because a member finishes a hash that nobody waits for."""
 
 
 def is_in_doubt(observed: Observation) -> bool:
     """Return whether the alarm `corrupt` is raised, or members report different revisions at one log entry."""
     positions = {(index_of(one.applied), one.etcd.revision) for one in observed.statuses if one.etcd}
     return observed.has_alarm("corrupt") or len(positions) > len({applied for applied, _revision in positions})
+
+
+def is_worth_hashing(observed: Observation) -> bool:
+    """Return whether the data is in doubt, or so small that comparing it costs little."""
+    return is_in_doubt(observed) or all(
+        one.etcd.in_use_bytes <= _HASHED_BYTES_MAX for one in observed.of_members if one.etcd
+    )
 
 
 def agreeing(observed: Observation, hashes: Mapping[int, str]) -> list[int]:
