@@ -88,7 +88,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
             None before version 5.
         unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
             between the processes of one version.
-        indirect: Pairs of a command and an annotated attribute that it changes only in a function
+        indirect: Pairs of a command and an attribute that it changes only in a function
             to which it passes `self`. They are not in `changes`, which must equal that of 0.4.0.
     """
 

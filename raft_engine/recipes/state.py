@@ -279,7 +279,8 @@ class State:
         indirect = []
         for command, direct in self.interface.changes.items():
             uses = attributes.used_by_commands(self._machine.__class__, command, deep=True)
-            indirect += [(command, name) for name in uses.changed(self._types).difference(direct)]
+            changed = uses.changed(self._types) | uses.own.intersection(held)
+            indirect += [(command, name) for name in changed.difference(direct)]
         return msgspec.structs.replace(self.interface, held=held, unstorable=unstorable, indirect=sorted(indirect))
 
     @property

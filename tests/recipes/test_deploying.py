@@ -95,7 +95,7 @@ def shop(effect, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "effect", ["count(None, self)", "count(shop=self, order=None)", "helpers.note(self)", "repeat(self, 2)"]
+    "effect", ["count(None, self)", "count(shop=self, order=None)", "helpers.note(self)", "repeat(self, 2)", "number(self)"]
 )
 def test_a_rollback_keeps_what_only_a_function_changes(shop):
     cluster = MemoryCluster({1: shop.New, 2: shop.New})
@@ -108,7 +108,7 @@ def test_a_rollback_keeps_what_only_a_function_changes(shop):
         snapshot = cluster.snapshot(2)
         app.place()
         cluster.restart(2, cls, snapshot)
-    assert [1, 1] == [node.total + len(node.notes) for node in cluster.nodes.values()]
+    assert [1, 1] == [node.total + len(node.notes) + node._number for node in cluster.nodes.values()]
 
 
 @pytest.mark.parametrize("effect", ["look(self)", "count(self, SimpleNamespace(total=0))", "id(self)"])
