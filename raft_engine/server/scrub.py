@@ -342,7 +342,8 @@ class Scrub:
         self.last = found
         difference = found.difference + in_parts(differing_parts([digest.parts, *(answer.parts for answer in differing)]))
         if not (found.is_in_majority or self.damage.note.is_copy) and any(one.version != self._version for one in differing):
-            self._disagree(f"{difference}; the nodes run different code, so an edited command is the likely cause")
+            cause = "the nodes run different code, so an edited command is the likely cause"
+            self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return
         may_blame = self.damage.may_blame
         is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))

@@ -321,7 +321,7 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
     if verdict.not_comparable:
         runs = node_list(verdict.not_comparable, "runs", "run")
         return (
-            f"NOT COMPARABLE at {place}: {runs} a different version of the application; this does not mean that data is damaged",
+            f"NOT COMPARABLE at {place}: {runs} a different version of the application or engine; this does not mean that data is damaged",
             Tone.WARN,
         )
     if verdict.missing:
