@@ -350,6 +350,9 @@ class Discovery:
             node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
         }
         self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
+        # If only balancers lead to the members, a silent member will return behind them too.
+        if (answering := {node.management for node in observed.nodes if node.status}) and answering <= self.balancers:
+            self.urls |= {node: min(answering) for node in self._homes if observed.status(node) is None}
         self._leader = observed.leader_id
         self._surveyed = True
         self._has_old_nodes |= any(status.is_before(3) for status in observed.statuses)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import itertools
 import random
+from contextlib import closing
 
 import httpx
 import pytest
 
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.http import Http
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import node_of, problem, url
 
@@ -118,6 +121,15 @@ def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behin
     behind.remove(3)
     assert "36 times" in raftctl("status -o json").data["nodes"][2]["error"]["detail"]
     raftctl("snapshot --node 3", code=4)
+
+
+@pytest.mark.slow
+def test_a_node_that_a_poll_has_missed_is_met_behind_the_balancer_when_it_returns(behind):
+    with closing(HttpClusterClient(Http(request_timeout_s=5.0), [url(BALANCER)])) as client:
+        behind.remove(3)
+        assert client.observe().status(3) is None
+        behind.append(3)
+        assert client.status(3).node_id == 3
 
 
 @pytest.mark.parametrize("line", ["snapshot", "elect", "runtime-config set enable_tick=on --yes"])
