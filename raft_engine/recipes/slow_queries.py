@@ -41,12 +41,12 @@ class SlowQueries:
             ProblemError: The query has not begun, or not ended, within `timeout_s`.
             Refused: No quorum confirmed the read in time.
         """
-        loop, begun = asyncio.get_running_loop(), threading.Event()
+        # A late thread outlives the cancelled task. So the first to take `decision` begins or drops the query.
+        loop, decision = asyncio.get_running_loop(), threading.Lock()
         deadline = loop.time() + timeout_s
 
         def begin(_machine: object) -> Reply:
-            begun.set()
-            return query()
+            return query() if decision.acquire(blocking=False) else Reply()
 
         if (run := self._runs.get(data)) is None:
             await self._raft.forwarder.until_readable(timeout_s)
@@ -54,7 +54,7 @@ class SlowQueries:
         await asyncio.wait([run], timeout=max(deadline - loop.time(), WAIT_S_MIN))
         if run.done():
             return run.result()
-        if begun.is_set():
+        if not decision.acquire(blocking=False):
             self._runs[data] = run
             run.add_done_callback(lambda _: loop.call_later(KEPT_S, self._runs.pop, data, None))
         elif self._runs.get(data) is not run:

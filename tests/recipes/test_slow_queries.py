@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+from unittest.mock import AsyncMock
 
 import pytest
 
 from raft_engine import Replicated, connect, query
 from raft_engine.api import session
+from raft_engine.management.problems import ProblemError
 from raft_engine.recipes import endpoints, remote, slow_queries
 from tests.polling import DEADLINE_S, until
 
@@ -66,6 +68,19 @@ async def test_a_query_that_outlasts_its_attempts_runs_once(reports, started):
     await until(lambda: reports.codes.count("still_running") >= 3)
     reports.may_end.set()
     assert (1, 1) == (await report, len(reports.runs))
+
+
+async def test_a_late_thread_does_not_run_a_dropped_query():
+    late, runs = [], []
+
+    async def look(function):
+        late.append(function)
+        await asyncio.Event().wait()
+
+    with pytest.raises(ProblemError, match="not begun"):
+        await slow_queries.SlowQueries(AsyncMock(look=look)).reply(b"ticket", lambda: runs.append(1), 0)
+    late[0](None)
+    assert [] == runs
 
 
 async def test_an_equal_call_gets_one_run_of_its_own(reports, started):
