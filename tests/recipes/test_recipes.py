@@ -20,7 +20,7 @@ from tests.core.builder import at, entry
 from tests.polling import DEADLINE_S
 from tests.ports import free_ports
 from tests.runtime.cluster import transfer
-from tests.service.services import CONFIG, Services
+from tests.service.services import CONFIG, REPLAYING, Services
 
 pytestmark = pytest.mark.slow
 
@@ -128,7 +128,7 @@ class NewStock(Stock):
 
 
 async def test_a_command_that_fails_fails_for_its_caller_alone(started):
-    services = await started(1, machine=Stock)
+    services = await started(1, machine=Stock, config=REPLAYING)
     stock = services.rafts[1].state_machine
     assert 5 == await stock.add("apples", 5)
     with pytest.raises(ValueError, match="only 5"):

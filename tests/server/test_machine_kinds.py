@@ -94,6 +94,8 @@ def own_path(monkeypatch):
 async def running(files, machine, node_id=1, *, host=None, reports_kind=True):
     """Yield a node with the store of `serve` ("disk" or "memory"), or with a class."""
     config = msgspec.structs.replace(load_node_config(files.path(node_id)), listen_management="")
+    # A snapshot at the stop would leave no directory that has only a log.
+    config = msgspec.structs.replace(config, raft=msgspec.structs.replace(config.raft, snapshot_logs_since_last=0))
     if isinstance(machine, str):
         config, host = msgspec.structs.replace(config, state_machine=machine), KeyValueHost()
     host = host or ApplicationHost(machine)
@@ -197,6 +199,7 @@ async def test_a_directory_opens_only_with_its_own_kind(tmp_path, name, is_marke
     files = Files(tmp_path, raft=QUICK)
     directory = files.directory(1)
     await fill(files, own, writes, is_purged=is_purged)
+    assert is_purged == any((directory / "snapshots").glob("*"))
     if not is_marked:
         (directory / KIND_FILE).unlink(missing_ok=True)
     before = data_in(directory), last_readable(directory)

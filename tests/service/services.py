@@ -10,6 +10,8 @@ from tests.loopback import TIMING, free_members
 from tests.polling import DEADLINE_S, until
 
 CONFIG = Config(**TIMING)
+REPLAYING = Config(**TIMING, snapshot_logs_since_last=0)
+"""A clean stop takes no snapshot, so the next start replays the log."""
 NO_TICKS = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
 
 

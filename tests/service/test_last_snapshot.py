@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine import Config, RaftError
+from raft_engine import RaftError
 from raft_engine.errors import Damaged
 from raft_engine.service import last_snapshot
 from raft_engine.storage.log_reading import newest_snapshot
-from tests.loopback import TIMING, free_members
+from tests.loopback import free_members
 from tests.polling import DEADLINE_S, until
 from tests.service.lottery import Lottery, edited
-from tests.service.services import Counter, node_of
+from tests.service.services import REPLAYING, Counter, node_of
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +95,7 @@ def test_the_exit_of_the_interpreter_saves_the_state(tmp_path):
 
 
 async def test_a_node_that_takes_snapshots_only_on_request_takes_none(started):
-    services, _ = await after_a_write(started, config=Config(**TIMING, snapshot_logs_since_last=0))
+    services, _ = await after_a_write(started, config=REPLAYING)
     await services.stop()
     assert saved(services.directory(1)) is None
 
@@ -124,10 +124,10 @@ async def test_a_snapshot_that_fails_leaves_the_log_to_the_next_start(started, m
 
 @pytest.mark.parametrize("has_written", [False, True])
 async def test_code_that_has_only_replayed_the_commands_of_other_code_saves_nothing(started, has_written):
-    services = await started(1, machine=Lottery, config=Config(**TIMING, snapshot_logs_since_last=0))
+    services = await started(1, machine=Lottery, config=REPLAYING)
     await (await services.leader()).state_machine.draw()
     await services.stop()
-    await services.start(1, state_machine=edited, config=Config(**TIMING))
+    await services.start(1, state_machine=edited)
     lottery = (await services.leader()).state_machine
     await (lottery.draw() if has_written else lottery.look(id))
     await services.stop()

@@ -15,7 +15,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.interface import DurableStateMachine
 from raft_engine.storage.log_reading import last_readable
 from tests.polling import until
-from tests.service.services import Counter, Services
+from tests.service.services import REPLAYING, Counter, Services
 
 pytestmark = pytest.mark.slow
 
@@ -77,7 +77,7 @@ async def test_points_serve_for_restarts_lagging_nodes_backups_and_recoveries(tm
         for raft in services.rafts.values():
             await raft.trigger.snapshot(wait_s=30)
         await services.stop()
-        await services.start()
+        await services.start(config=REPLAYING)
         await until(lambda: all(raft.state_machine.value == 7 for raft in services.rafts.values()))
         survivor = await services.leader()
         await add(survivor, 8)
