@@ -1,5 +1,5 @@
 """A service under gunicorn goes through three versions of its class and one rollback, under load and
-with killed members. No acknowledged call is lost, and the nodes end with equal digests.
+with killed members. No acknowledged call is lost, no node leaves service, and the nodes end with equal digests.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import pytest
 
 from raft_engine.sync import connect
 from tests.acceptance import theatre
-from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, wait_until
+from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, STEADY, wait_until
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.full
@@ -89,7 +89,7 @@ def launch(node, version):
 
 def test_three_versions_and_a_rollback_under_load(make_cluster):
     pytest.importorskip("gunicorn")
-    cluster = make_cluster(3, **CALM)
+    cluster = make_cluster(3, **STEADY | CALM)
     for node in cluster:
         cluster.write_config(node)
         launch(node, 1)
@@ -105,6 +105,9 @@ def test_three_versions_and_a_rollback_under_load(make_cluster):
         launch(cluster[node_id], version)
         cluster[node_id].until_up()
         assert connect(theatre.Theatre, cluster[node_id].url, timeout_s=DEADLINE_S).counter("starts").add()
+        compared = cluster.raftctl("verify", "digest", "-o", "json", code=None).data  # the nodes then judge themselves too
+        assert [] == compared["differing"] == compared["damaged"]
+        assert not any(node.status()["out_of_service"] for node in cluster)
 
     try:
         service.deploy(1)
