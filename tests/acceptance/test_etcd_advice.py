@@ -60,6 +60,19 @@ def damage(cluster: EtcdCluster, node: int) -> None:
     cluster.wait_until_settled(len(cluster.clients))
 
 
+def let_lead(cluster: EtcdCluster, node: int) -> None:
+    def leads() -> bool:
+        answers = cluster.answers(DEADLINE_S)
+        wanted = answers[node].header.member
+        for number, status in answers.items():
+            if status.leader == status.header.member != wanted:
+                cluster.ask(number, "Maintenance/MoveLeader", {1: wanted})
+        return {status.leader for status in answers.values()} == {wanted}
+
+    wait_until(leads, f"m{node} leads")
+    cluster.wait_until_settled(len(cluster.clients))
+
+
 def problems(cluster: EtcdCluster) -> list[dict]:
     cluster.wait_until_settled(2)
     found = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]["findings"]
@@ -125,6 +138,7 @@ def test_a_resumed_rebuild_compares_its_source_again(tmp_path: Path):
         assert cluster.raftctl("rejoin-node", "3", *YES).returncode == -9
         script.write_text(working, "utf-8")
         damage(cluster, 2)
+        let_lead(cluster, 1)  # that restart may have made the target the leader
         (journal,) = (tmp_path / "state" / "runs").glob("*.jsonl")
         result = cluster.raftctl("runs", "resume", journal.stem)
         assert (result.returncode, "source-agrees" in result.stderr) == (8, True), result

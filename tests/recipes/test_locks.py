@@ -11,6 +11,7 @@ import pytest
 from raft_engine import Stopped
 from raft_engine.api.call_style import AWAITED
 from raft_engine.recipes import LockBusy, LockLost, Shared, locks
+from raft_engine.recipes.leases import Leases
 from raft_engine.recipes.locks import Holder, LockState
 from raft_engine.sync import open_raft
 from tests.polling import DEADLINE_S
@@ -32,6 +33,12 @@ async def three(tmp_path):
         )
     yield [*shared.values()]
     await services.stop()
+
+
+@pytest.fixture
+def expired_locks_stay(monkeypatch):
+    """The leader records no ages. Otherwise it could drop an expired lock before the test has seen that lock."""
+    monkeypatch.setattr(Leases, "due_note", lambda *_: None)
 
 
 def waiting_for(shared: Shared, name: str) -> list[str]:
@@ -95,6 +102,7 @@ async def test_the_first_requests_of_a_new_cluster_wait_in_the_queue(three):
     await workers
 
 
+@pytest.mark.usefixtures("expired_locks_stay")
 async def test_the_lock_of_a_dead_process_expires_and_its_other_requests_with_it(three):
     one, two, _ = three
     await one.counter("any").add()
@@ -120,6 +128,7 @@ async def test_a_try_lock_is_refused_and_leaves_the_queue(three):
         assert () == await one.look(lambda shared: shared.locks["nightly"].waiting)
 
 
+@pytest.mark.usefixtures("expired_locks_stay")
 async def test_a_try_lock_replaces_a_holder_that_expired_before_it_asked(three):
     one, two, _ = three
     await one.lock_take("nightly", "gone.1", 1, 0)
@@ -209,6 +218,7 @@ async def test_one_lock_object_serves_many_tasks_one_after_the_other(three):
     await asyncio.gather(*(work() for _ in range(5)))
 
 
+@pytest.mark.usefixtures("expired_locks_stay")
 async def test_the_holder_of_a_lost_lock_is_interrupted(three, monkeypatch):
     one, two, _ = three
     set_lease_time(one, 0)

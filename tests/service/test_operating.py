@@ -15,6 +15,7 @@ from raft_engine.lifecycle.member import Member as LifecycleMember
 from raft_engine.recipes import Shared
 from raft_engine.recipes.state import State
 from raft_engine.types.metrics import Alarm
+from tests.polling import until
 from tests.service.services import Counter, Services
 
 pytestmark = pytest.mark.slow
@@ -95,6 +96,7 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started,
     """A large one takes longer than a heartbeat interval."""
     services = await started(1, machine=make())
     raft = services.rafts[1]
+    await until(lambda: raft.state_machine.raft_state.is_recorded)  # an earlier command would cause a further snapshot
     await raft.state_machine.counter("hits").add()
     threads, may_go_on = [], threading.Event()
 

@@ -212,8 +212,8 @@ async def outcomes(app):
 
 
 async def main(directory, raft_port, management_port, option=None):
-    if raft_engine.__version__.startswith(("0.2.", "0.3.")):  # one late batch would move all reads to a thread
-        state_machine.SLOW_S = float("inf")
+    state_machine.SLOW_S = float("inf")  # one late batch would move reads to a thread
+    sys.modules[raft_engine.Session.__module__].ATTEMPT_S = 60  # a repeated call would get the stored form of its result
     app = App(exact_calls=True) if option == "exact" else App()
     app.database = sqlite3.connect(":memory:")
     management = f"127.0.0.1:{management_port}"
