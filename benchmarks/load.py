@@ -32,6 +32,8 @@ HANGS_S = 1.0
 """A request that takes longer hangs."""
 REDIRECTS_MAX = 5
 """One after the other, as curl and the libraries follow them; they allow for more."""
+GRPC_REPLY_BYTES_MIN = 20
+"""An error of gRPC has the HTTP status 200 too, but it has no body."""
 LUA = Path(__file__).with_name("put.lua")
 
 
@@ -60,14 +62,12 @@ def wrk(system: System, connections: int, seconds: float, *, url: str | None = N
     return Load(seen["per_s"], seen["p50_us"] / 1000, seen["p99_us"] / 1000, seen["bad"])
 
 
-def wrk_on_all(system: System, connections: int, seconds: float, **environment: object) -> Load:
-    """As `wrk`, the connections spread evenly over all nodes; the percentiles are those of the
-    slowest node.
-    """
-    count = len(system.urls)
+def spread(urls: Sequence[str], connections: int, send: Callable[..., Load]) -> Load:
+    """Call `send(share, url=url)` for all nodes at once. The percentiles are those of the slowest node."""
+    count = len(urls)
     shares = [connections // count + (number < connections % count) for number in range(count)]
     with ThreadPoolExecutor(count) as threads:
-        seen = list(threads.map(lambda url, share: wrk(system, share, seconds, url=url, **environment), system.urls, shares))
+        seen = list(threads.map(lambda url, share: send(share, url=url), urls, shares))
     return Load(
         sum(load.per_s for load in seen),
         max(load.p50_ms for load in seen),
@@ -76,27 +76,31 @@ def wrk_on_all(system: System, connections: int, seconds: float, **environment: 
     )
 
 
-def h2load_put(system: System, connections: int, seconds: float, value_bytes: int = 256) -> Load:
-    """Put one key through etcd's gRPC API, `connections` requests under way over as many
-    connections.
+def h2load(system: System, method: str, requests: int, seconds: float, *, url: str | None = None) -> Load:
+    """Repeat `Put`, `Range` or a `Txn` of 100 puts through etcd's gRPC API, with so many requests under way.
+
+    This is etcd at its best: the requests share one connection, and always have the same keys.
     """
     program = shutil.which("h2load")
     if program is None:
         raise BenchError("h2load is missing (Debian: apt-get install nghttp2-client)")
-    key, value = b"key00000001", b"v" * value_bytes
-    message = proto_field(1, key) + proto_field(2, value)
-    with tempfile.NamedTemporaryFile() as frame:
-        frame.write(b"\0" + struct.pack(">I", len(message)) + message)
-        frame.flush()
-        words = [program, f"-c{connections}", "-m1", "-t1", "-D", f"{seconds:g}", "-d", frame.name]
+    keys = [proto_field(1, key_name(number).encode()) for number in range(100)]
+    puts = [key + proto_field(2, b"v" * 256) for key in keys]
+    message = {"Put": puts[0], "Range": keys[0], "Txn": b"".join(proto_field(2, proto_field(2, put)) for put in puts)}[
+        method
+    ]
+    with tempfile.TemporaryDirectory() as directory:
+        frame, log = Path(directory, "frame"), Path(directory, "log")
+        frame.write_bytes(b"\0" + struct.pack(">I", len(message)) + message)
+        words = [program, "-c1", f"-m{requests}", "-D", f"{seconds:g}", "-d", str(frame), f"--log-file={log}"]
         words += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
-        words.append(f"{system.urls[system.leader()]}/etcdserverpb.KV/Put")
+        words.append(f"{url or system.urls[system.leader()]}/etcdserverpb.KV/{method}")
         done = subprocess.run(words, capture_output=True, text=True, timeout=seconds + 60, check=False)
-    rate = re.search(r"finished in [^,]*, ([\d.]+) req/s", done.stdout)
-    counts = re.search(r"(\d+) succeeded, (\d+) failed, (\d+) errored", done.stdout)
-    if rate is None or counts is None:
-        raise BenchError(f"h2load against {system.name} failed: {done.stderr or done.stdout}")
-    return Load(float(rate[1]), 0.0, 0.0, int(counts[2]) + int(counts[3]))
+        found = re.search(r"(\d+) succeeded, (\d+) failed.*\((\d+)\) data", done.stdout, re.DOTALL)
+        if found is None or int(found[3]) <= GRPC_REPLY_BYTES_MIN * int(found[1]):
+            raise BenchError(f"h2load against {system.name} failed: {done.stderr or done.stdout}")
+        took_ms = sorted(int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
+    return Load(int(found[1]) / seconds, took_ms[len(took_ms) // 2], took_ms[len(took_ms) * 99 // 100], int(found[2]))
 
 
 def proto_field(number: int, data: bytes) -> bytes:

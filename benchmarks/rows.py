@@ -16,9 +16,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
-from load import Gap, h2load_put, open_loop, wrk, wrk_on_all
+from load import Gap, Load, h2load, open_loop, spread, wrk
 from systems import (
     NO_TLS,
     ROOT,
@@ -35,6 +36,7 @@ from systems import (
 
 HERE = Path(__file__).resolve().parent
 PLAIN = "ours, plain Python"
+GRPC = "best etcd gRPC"
 SETTLES_WITHIN_S = 30
 MEMORY_GOAL = "80 MiB"
 STALL_GOAL = "50 ms"
@@ -73,6 +75,11 @@ class Row:
 
     def add(self, name: str, value: float) -> None:
         self.samples.setdefault(name, []).append(value)
+
+    def add_rate(self, name: str, seen: Load, per_request: int = 1) -> None:
+        self.add(name, seen.per_s * per_request)
+        if seen.bad:
+            self.notes.append(f"{name}: {seen.bad} answers were no success")
 
     def ratios(self, peer: str) -> list[float]:
         pairs = zip(self.samples["ours"], self.samples[peer], strict=False)
@@ -149,9 +156,11 @@ def _peers(stack: ExitStack, trees: dict[str, Path], timeouts: tuple[int, int] |
 
 
 def add_best(row: Row, names: list[str], *, most: bool = True) -> None:
-    """Add the samples of the better etcd of each round."""
+    """Add the samples of the better etcd of each round, for each interface that was measured."""
     pick = max if most else min
-    row.samples["best etcd"] = [pick(values) for values in zip(*(row.samples[name] for name in names), strict=False)]
+    for best, suffix in (("best etcd", ""), (GRPC, " gRPC")):
+        if rounds := list(zip(*(row.samples.get(name + suffix, ()) for name in names), strict=False)):
+            row.samples[best] = list(map(pick, rounds))
 
 
 def puts(options: Options) -> Iterator[Row]:
@@ -165,25 +174,19 @@ def puts(options: Options) -> Iterator[Row]:
         etcds = [name for name in systems if name.startswith("etcd")]
         for connections, goal in goals.items():
             row = Row(f"PUT/s over HTTP, {connections} connection{'s' * (connections > 1)}", "1/s", {"best etcd": goal})
-            grpc = connections >= 64
             for name in turns(list(systems), options.rounds):
                 with alone(systems, name) as system:
-                    seen = wrk(system, connections, options.seconds)
-                    if grpc and name in etcds:
-                        row.add(f"{name} gRPC", h2load_put(system, connections, options.seconds).per_s)
-                row.add(name, seen.per_s)
-                if seen.bad:
-                    row.notes.append(f"{name}: {seen.bad} answers were no success")
-                if connections == 64 and name != "upper bound":
-                    latency.add(name, seen.p99_ms)
+                    loads = {name: wrk(system, connections, options.seconds)}
+                    if name in etcds:
+                        loads[f"{name} gRPC"] = h2load(system, "Put", connections, options.seconds)
+                for label, seen in loads.items():
+                    row.add_rate(label, seen)
+                    if connections == 64 and name != "upper bound":
+                        latency.add(label, seen.p99_ms)
                 if connections == 64 and name in {"ours", "upper bound"}:
-                    share.add(name, seen.per_s)
+                    share.add(name, loads[name].per_s)
             add_best(row, etcds)
-            if grpc:
-                row.samples["best etcd gRPC"] = [
-                    max(values) for values in zip(*(row.samples[f"{name} gRPC"] for name in etcds), strict=False)
-                ]
-                row.goals["best etcd gRPC"] = {64: 2.3, 256: 2.8}[connections]
+            row.goals[GRPC] = {64: 2.3, 256: 2.8}.get(connections, 1.0)
             yield row
         add_best(latency, etcds, most=False)
         yield latency
@@ -220,15 +223,14 @@ def batch_cost(options: Options) -> Iterator[Row]:
 
 def batches(options: Options) -> Iterator[Row]:
     """100 puts in one atomic request, 8 requests under way."""
-    row = Row("puts/s in atomic batches of 100, 8 outstanding", "1/s", {"best etcd": 1.5})
+    row = Row("puts/s in atomic batches of 100, 8 outstanding", "1/s", {"best etcd": 1.5, GRPC: 1.0})
     with ExitStack() as stack:
         systems = _peers(stack, trees_of(options))
         for name in turns(list(systems), options.rounds):
             with alone(systems, name) as system:
-                seen = wrk(system, 8, options.seconds, BATCH=100)
-            row.add(name, seen.per_s * 100)
-            if seen.bad:
-                row.notes.append(f"{name}: {seen.bad} answers were no success")
+                row.add_rate(name, wrk(system, 8, options.seconds, BATCH=100), 100)
+                if isinstance(system, Etcd):
+                    row.add_rate(f"{name} gRPC", h2load(system, "Txn", 8, options.seconds), 100)
         add_best(row, [name for name in systems if name.startswith("etcd")])
     row.notes.append("besides the ratio 80,000 puts/s are wanted")
     yield row
@@ -241,18 +243,23 @@ def reads(options: Options) -> Iterator[Row]:
         for system in systems.values():
             for _ in range(2):  # random keys: nearly all of 1,000 are there after twice 1 s
                 wrk(system, 64, 1.0, KEYS=1000)
-        for where, goal in (("on the leader", 4.0), ("on a follower", 4.0), ("spread over all nodes", 3.0)):
-            row = Row(f"linearizable GET/s, 64 connections, {where}", "1/s", {"best etcd": goal})
+            wrk(system, 1, 1.0, KEYS=1)  # the key that h2load reads
+        for where, offsets, goal in (
+            ("on the leader", [0], 4.0),
+            ("on a follower", [1], 4.0),
+            ("spread over all nodes", [0, 1, 2], 3.0),
+        ):
+            row = Row(f"linearizable GET/s, 64 connections, {where}", "1/s", {"best etcd": goal, GRPC: 1.0})
             for name in turns(list(systems), options.rounds):
                 with alone(systems, name) as system:
-                    if where == "spread over all nodes":
-                        seen = wrk_on_all(system, 64, options.seconds, ACTION="get", KEYS=1000)
-                    else:
-                        node = system.leader() if where == "on the leader" else (system.leader() + 1) % 3
-                        seen = wrk(system, 64, options.seconds, url=system.urls[node], ACTION="get", KEYS=1000)
-                row.add(name, seen.per_s)
-                if seen.bad:
-                    row.notes.append(f"{name}: {seen.bad} answers were no success")
+                    urls = [system.urls[(system.leader() + offset) % 3] for offset in offsets]
+                    row.add_rate(
+                        name, spread(urls, 64, partial(wrk, system, seconds=options.seconds, ACTION="get", KEYS=1000))
+                    )
+                    if isinstance(system, Etcd):
+                        row.add_rate(
+                            f"{name} gRPC", spread(urls, 64, partial(h2load, system, "Range", seconds=options.seconds))
+                        )
             add_best(row, [name for name in systems if name.startswith("etcd")])
             yield row
 
