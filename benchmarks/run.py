@@ -78,7 +78,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--beside",
         default="",
         metavar="COMMIT",
-        help="also measure the plain source of this commit; no row may be 5 %% worse",
+        help="also measure this commit, with the same build; no row may be 5 %% worse",
     )
     parser.add_argument("--sizes", default="", help='of operations: "keys bytes" (default), or keys x bytes like 50000x100')
     parser.add_argument(

@@ -392,15 +392,20 @@ def installed_build() -> Path:
 
 
 def tree_of(commit: str) -> Path:
-    """Return a directory with the plain source of a commit."""
-    words = ["git", "archive", "--end-of-options", commit, "raft_engine", "raftctl"]
+    """Return a directory with the code of a commit. The code is compiled if ours is."""
+    words = ["git", "archive", "--end-of-options", commit]
     archive = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode != 0:
         raise BenchError(f"git has no source of {commit!r}: {archive.stderr.decode().strip()}")
     tree = WORK / "commits" / hashlib.sha256(archive.stdout).hexdigest()[:16]
     tree.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tree, check=True)
-    return tree
+    if installed_build() == ROOT:
+        return tree
+    built = subprocess.run([sys.executable, "scripts/compile.py"], cwd=tree, capture_output=True, text=True, check=False)
+    if built.returncode != 0:
+        raise BenchError(f"{commit} cannot be compiled: {built.stderr.strip()}")
+    return tree / COMPILED.name
 
 
 def importing(tree: Path) -> dict[str, str]:
