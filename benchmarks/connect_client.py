@@ -1,30 +1,30 @@
-"""One process of a service that coordinates through `connect` or through kazoo. It prints what it measured as JSON.
+"""One process of a service that coordinates through `connect` or through kazoo. It prints its actions a second.
 
     python benchmarks/connect_client.py threads|tasks|kazoo ENDPOINTS ACTION CALLERS SECONDS
 
-Each caller repeats the action on names of its own. The action `pass` differs: all callers wait for
-one lock, and the time from its release until the last caller has had it is measured. The action
-`empty` shows the limit that the HTTP library sets: it asks a member for /livez, without `connect`.
+The process prints "ready", and begins when its standard input ends. Each caller repeats the action on names of
+its own, which the same caller of another process shares. The action `pass` differs: all callers wait for one
+lock, and the time from its release until the last caller has had it is measured.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-
-import httpx
 
 VALUE = "v" * 20
 QUIET_CPU_S = 0.05
 """All waiters have queued once the process uses less CPU time than this in a second."""
 
 
-def _livez(endpoints: str) -> httpx.URL:
-    return httpx.URL(endpoints.partition(",")[0] + "/livez")
+def start() -> float:
+    """Wait until all processes are ready, and return the time."""
+    print("ready", flush=True)
+    sys.stdin.read()
+    return time.monotonic()
 
 
 class Ours:
@@ -33,10 +33,6 @@ class Ours:
         from raft_engine.sync import connect
 
         self.shared = connect(Shared, endpoints, timeout_s=60)
-        self.pool, self.livez = httpx.HTTPTransport(), _livez(endpoints)
-
-    def empty(self, _caller: int) -> None:
-        self.pool.handle_request(httpx.Request("GET", self.livez)).read()
 
     def write(self, caller: int) -> None:
         self.shared.dict("d").set(f"k{caller}", VALUE)
@@ -70,8 +66,6 @@ class Kazoo:
         self.client.sync(f"/k{caller}")  # as linearizable as ZooKeeper reads get
         self.client.get(f"/k{caller}")
 
-    empty = read
-
     def lock(self, caller: int):
         return self.client.Lock(f"/l/l{caller}")
 
@@ -100,7 +94,7 @@ def in_threads(client: Ours | Kazoo, action: str, callers: int, seconds: float) 
     once(0)
     with ThreadPoolExecutor(callers) as pool:
         if action != "pass":
-            begun = time.monotonic()
+            begun = start()
             return sum(pool.map(repeat, range(callers))), begun
         with client.lock(0):
             waiters = pool.map(once, [0] * callers)
@@ -108,7 +102,7 @@ def in_threads(client: Ours | Kazoo, action: str, callers: int, seconds: float) 
             while time.process_time() - used > QUIET_CPU_S:
                 used = time.process_time()
                 time.sleep(1)
-            begun = time.monotonic()
+            begun = start()
         return len(list(waiters)), begun
 
 
@@ -117,13 +111,7 @@ async def in_tasks(endpoints: str, action: str, callers: int, seconds: float) ->
     from raft_engine.recipes import Shared
 
     items = connect(Shared, endpoints, timeout_s=60).dict("d")
-
-    pool, livez = httpx.AsyncHTTPTransport(), _livez(endpoints)
-
-    async def empty(_key: str) -> None:
-        await (await pool.handle_async_request(httpx.Request("GET", livez))).aread()
-
-    once = {"write": lambda key: items.set(key, VALUE), "read": items.get, "empty": empty}[action]
+    once = {"write": lambda key: items.set(key, VALUE), "read": items.get}[action]
 
     async def repeat(key: str) -> int:
         count = 0
@@ -133,7 +121,7 @@ async def in_tasks(endpoints: str, action: str, callers: int, seconds: float) ->
         return count
 
     await items.set("k0", VALUE)
-    begun = time.monotonic()
+    begun = start()
     return sum(await asyncio.gather(*(repeat(f"k{caller}") for caller in range(callers)))), begun
 
 
@@ -143,7 +131,7 @@ def main(kind: str, endpoints: str, action: str, callers: int, seconds: float) -
     else:
         client = (Kazoo if kind == "kazoo" else Ours)(endpoints, 1 if action == "pass" else callers)
         count, begun = in_threads(client, action, callers, seconds)
-    print(json.dumps({"count": count, "seconds": time.monotonic() - begun}))
+    print(count / (time.monotonic() - begun))
 
 
 if __name__ == "__main__":

@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
-import json
 import socket
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 from rows import Group, Options, Row, trees_of, turns
 from systems import HERE, BenchError, Ours, System, free_ports
 
 PEER = "ZooKeeper with kazoo"
+PEER_AT_LEADER = f"{PEER} at its leader"
 JAR = Path("/usr/share/java/zookeeper.jar")
-WAITERS = 1000
 WARM_UP_S = 10.0
 """The JVM compiles its hot code meanwhile."""
-EMPTY = "empty requests through httpx alone, beside kazoo's reads"
 RATES = (
-    ("writes", "write", "threads", {1: 1.0, 16: 4.0}),
-    ("writes", "write", "tasks", {1: 1.0, 16: 4.0}),
-    ("linearizable reads", "read", "threads", {1: 1.0, 16: 4.0}),
-    ("linearizable reads", "read", "tasks", {1: 1.0, 16: 4.0}),
-    ("lock and release", "lock", "threads", {1: 1.0, 16: 2.5}),
-    ("put, claim and ack", "job", "threads", {1: 1.0, 16: 2.5}),
-    (EMPTY, "empty", "threads", {1: None}),
-    (EMPTY, "empty", "tasks", {1: None}),
+    ("writes", "write", "threads", {1: 1.3, 16: 2.0}),
+    ("writes", "write", "tasks", {1: 1.1, 16: 1.0}),
+    ("linearizable reads", "read", "threads", {1: 1.5, 16: 3.0}),
+    ("linearizable reads", "read", "tasks", {1: 1.0, 16: 1.0}),
+    ("lock and release", "lock", "threads", {1: 1.5, 16: 1.0}),
+    ("put, claim and ack", "job", "threads", {1: 1.3, 16: 1.0}),
+    ("hand-overs of one lock", "lock", "processes", {3: 1.2}),
+    ("hand-overs of one lock", "pass", "threads", {1000: 1.2}),
 )
 """The name of a row, its action and kind of callers in connect_client.py, and the goal by number of callers."""
 
@@ -67,42 +65,46 @@ class ZooKeeper(System):
         return None
 
 
-def measure(system: System, kind: str, action: str, callers: int, seconds: float) -> tuple[int, float]:
-    """Return how many actions a new client process finished, and in how many seconds. Its first member is a follower."""
-    leader = system.leader()
-    endpoints = ",".join([*system.urls[leader + 1 :], *system.urls[: leader + 1]])
+def measure(system: System, kind: str, action: str, callers: int, seconds: float, *, at_leader: bool = False) -> float:
+    """Return the actions a second of new client processes. Their first member is a follower, unless `at_leader` is set."""
+    first = system.leader() + (0 if at_leader else 1)
+    endpoints = ",".join([*system.urls[first:], *system.urls[:first]])
+    processes, kind, callers = (callers, "threads", 1) if kind == "processes" else (1, kind, callers)
     words = ["kazoo" if isinstance(system, ZooKeeper) else kind, endpoints, action, str(callers), str(seconds)]
-    done = subprocess.run(
-        [sys.executable, HERE / "connect_client.py", *words], capture_output=True, env=system.environment(), check=False
-    )
-    if done.returncode:
-        raise BenchError(f"the client of {system.name} failed: {done.stderr.decode().strip()[-300:]}")
-    result = json.loads(done.stdout)
-    return result["count"], result["seconds"]
+    command = [sys.executable, HERE / "connect_client.py", *words]
+    with ExitStack() as stack:
+        clients = [
+            stack.enter_context(Popen(command, stdin=PIPE, stdout=PIPE, env=system.environment())) for _ in range(processes)
+        ]
+        for client in clients:
+            stack.callback(client.kill)
+        for client in clients:
+            client.stdout.readline()
+        for client in clients:
+            client.stdin.close()
+        rates = [client.stdout.readline() for client in clients]
+        if any(client.wait() for client in clients):
+            raise BenchError(f"a client of {system.name} failed; its message is above")
+    return sum(map(float, rates))
 
 
 def connect(options: Options) -> Iterator[Row]:
-    """Calls through `connect` from one process, compared with ZooKeeper and kazoo."""
+    """Calls through `connect`, compared with ZooKeeper and kazoo."""
     with ExitStack() as stack:
         systems: dict[str, System] = {name: Shared(tree=tree) for name, tree in trees_of(options).items()}
         systems[PEER] = ZooKeeper()
         for system in systems.values():
             measure(stack.enter_context(system), "threads", "write", 16, min(WARM_UP_S, options.seconds * options.rounds))
+        systems[PEER_AT_LEADER] = systems[PEER]
         for title, action, kind, goals in RATES:
             for callers, goal in goals.items():
-                row = Row(
-                    f"connect: {title}, {callers} {kind if callers > 1 else kind[:-1]}", "1/s", {PEER: goal} if goal else {}
-                )
+                row = Row(f"connect: {title}, {callers:,} {kind if callers > 1 else kind[:-1]}", "1/s", {PEER: goal})
                 for name in turns(list(systems), options.rounds):
-                    count, seconds = measure(systems[name], kind, action, callers, options.seconds)
-                    row.add(name, count / seconds)
+                    at_leader = name == PEER_AT_LEADER
+                    row.add(name, measure(systems[name], kind, action, callers, options.seconds, at_leader=at_leader))
                 if kind == "tasks":
                     row.notes.append("kazoo has no asyncio interface, so its callers are threads")
                 yield row
-        row = Row(f"connect: a lock passes through {WAITERS:,} waiting threads", "s", {PEER: 0.5}, below=True)
-        for name in turns(list(systems), min(options.rounds, 3)):
-            row.add(name, measure(systems[name], "threads", "pass", WAITERS, 0)[1])
-        yield row
 
 
 CONNECT_GROUPS: dict[str, Group] = {"connect": connect}

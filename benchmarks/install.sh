@@ -42,7 +42,7 @@ home="$("$python" -c 'import sys; print(sys.base_prefix)')"
 [ "$(.bench/venv/bin/python -c 'import sys; print(sys.base_prefix)' 2>/dev/null)" = "$home" ] || rm -rf .bench/venv
 [ -x .bench/venv/bin/python ] || "$python" -m venv .bench/venv
 in_bench=.bench/venv/bin/python
-$in_bench -c "import grpc, httpx, matplotlib, raftctl" 2>/dev/null || $in_bench -m pip install --quiet --editable ".[bench]"
+$in_bench -c "import aiohttp, grpc, httpx, matplotlib, raftctl" 2>/dev/null || $in_bench -m pip install --quiet --editable ".[bench]"
 $in_bench -c "import kazoo, pysyncobj" 2>/dev/null || $in_bench -m pip install --quiet kazoo pysyncobj
 [ -x .bench/venv/bin/patronictl ] || $in_bench -m pip install --quiet patroni psycopg2-binary
 sh scripts/install_etcd.sh .bench/etcd-3.5
