@@ -48,10 +48,22 @@ def ttl_in_ms(ttl_s: float) -> int:
     return math.ceil(ttl_s * 1000)
 
 
+class Line(OrderedDict[Hashable, "Place"]):
+    """The places of a line by name, and what the waiters for a lock tell each other.
+
+    Attributes:
+        holder: The name of the latest caller that has left the line with the lock.
+        mark: An index and a time. Each lease of the line with a higher index began after that time.
+    """
+
+    holder = ""
+    mark = (math.inf, -math.inf)
+
+
 class _Lines:
     def __init__(self) -> None:
         self.guard = threading.Lock()
-        self.by_topic: dict[Hashable, OrderedDict[Hashable, Place]] = {}
+        self.by_topic: dict[Hashable, Line] = {}
 
 
 _LINES: Final = PerProcess(_Lines)
@@ -76,9 +88,9 @@ class Place:
         self._name = id(self) if name is None else name
         self._lines = _LINES.get()
         with self._lines.guard:
-            self._line = self._lines.by_topic.setdefault(topic, OrderedDict())
-            self.is_first = not self._line
-            self._line[self._name] = self
+            self.line = self._lines.by_topic.setdefault(topic, Line())
+            self.is_first = not self.line
+            self.line[self._name] = self
 
     async def until_first(self, deadline: float) -> bool:
         """Return whether this caller has become the first before `deadline`."""
@@ -89,16 +101,21 @@ class Place:
 
     def wake(self, name: Hashable) -> None:
         """Wake the caller of this name, if it is in the line."""
-        place = self._line.get(name)
+        place = self.line.get(name)
         if place is not None:
             place.signal.set()
+
+    def last_name(self) -> Hashable:
+        """Return the name of the caller at the end of the line."""
+        with self._lines.guard:
+            return next(reversed(self.line))
 
     def leave(self) -> None:
         if self._lines is not _LINES.get():  # a copy in a forked child
             return
         with self._lines.guard:
-            del self._line[self._name]
-            first = next(iter(self._line.values()), None)
+            del self.line[self._name]
+            first = next(iter(self.line.values()), None)
             if first is None:
                 del self._lines.by_topic[self._topic]
             if first is None or first.is_first:
@@ -128,10 +145,11 @@ class Watcher(Protocol):
 class Watch:
     """The successive results of one query."""
 
-    def __init__(self, client: Watcher, request: Request) -> None:
+    def __init__(self, client: Watcher, request: Request, last: bytes | None = None) -> None:
+        """Create the watch. `last` is an encoded result that the caller need not be told."""
         self._client = client
         self._request = request
-        self._last: bytes | None = None
+        self._last = last
 
     async def now(self) -> Any:
         """Return the current result.

@@ -28,6 +28,10 @@ IDLE_PAUSE: Final = 200
 """The multiple that replaces `BUSY_PAUSE` while no entry is applied."""
 PAUSE_MIN_S: Final = 0.002
 PAUSE_MAX_S: Final = 2.0
+CREDIT_S: Final = 0.02
+"""How much of its pauses the watch skips after a quiet time, and after a run that has answered a
+caller. So cheap queries follow each entry at once while a lock passes from holder to holder.
+"""
 
 Read = Callable[[Callable[[Any], Any]], Awaitable[Any]]
 
@@ -78,6 +82,7 @@ class QueryWatch:
                 self._results.unwatch()
 
     async def _run(self) -> None:
+        now, due = asyncio.get_running_loop().time, 0.0
         while True:
             seen = self._raft.metrics()
             leader = None if seen.state is ServerState.SHUTDOWN else seen.leader
@@ -88,7 +93,9 @@ class QueryWatch:
                 reply = replies[query.data] if leader is not None and leader == query.leader else None
                 if not changed.done() and (reply is None or reply.value != query.unless):
                     changed.set_result(reply)
-            await asyncio.sleep(min(max(PAUSE_MIN_S, spent_s * BUSY_PAUSE), PAUSE_MAX_S))
+                    due = 0.0
+            due = max(due, now() - CREDIT_S) + min(max(PAUSE_MIN_S, spent_s * BUSY_PAUSE), PAUSE_MAX_S)
+            await asyncio.sleep(due - now())
             await wait_set(applied, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S))
 
 
