@@ -22,7 +22,7 @@ from raft_engine.management.conditions import check_untagged
 from raft_engine.management.context import Context
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.endpoint import Call, Endpoint, PlainCall
 from raft_engine.management.events import EventLog
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
@@ -74,6 +74,7 @@ class ManagementApp:
         self._open = OpenRequests(self.context, self._reply_problem)
         rows = [_Row(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
         rows.sort(key=lambda row: not row.endpoint.is_call)  # the router tries one route after the other
+        self._decoders = {row.endpoint.path: row.decoder for row in rows if row.endpoint.is_call}
         self._routes = [
             Route(row.endpoint.path.replace("membership/{id}", "membership/{id:int}"), row, methods=row.methods)
             for row in rows
@@ -105,25 +106,58 @@ class ManagementApp:
                 await self._router(scope, receive, send)
         except ClientGoneError:
             return
-        except asyncio.CancelledError:
-            if state.revoked is not None:
-                await self._end_revoked(scope, send, state.revoked)
-                return
-            if not self.context.stopping:
-                raise
-            # The server stops and waits no longer; the client gets a reply instead of a closed
-            # connection.
-            await self._reply_problem(scope, send, left_unanswered(scope["method"]))
-        except HTTPException as error:
-            await self._reply_problem(scope, send, self._unrouted(scope, error))
-        except Exception as error:  # noqa: BLE001 (the last resort: everything has an answer)
-            await self._reply_problem(scope, send, as_problem(error))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (the last resort: everything has an answer)
+            await self._reply_error(scope, send, error)
         finally:
             self._open.discard(scope)
             arriving.close()
             # breaks a reference cycle with `receive`, which the garbage collector would have to
             # free
             state.arriving = None
+
+    async def answer_call(self, plain: PlainCall, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a call that has bypassed the parser and the router."""
+        context, endpoint, state = self.context, plain.endpoint, state_of(scope)
+        state.fields, state.route, state.role = plain.fields, endpoint.path, endpoint.role
+        state.is_known, state.is_read = True, endpoint.role is Role.READ
+        self._open.add(scope, send)
+        try:
+            context.bodies.take(len(plain.body))
+            try:
+                body = decode_json(plain.body, plain.fields, self._decoders[endpoint.path])
+                reply = await endpoint.handle(Call(context, self.events, body, {}, {}, plain.fields, plain.wait_s))
+            finally:
+                context.bodies.give_back(len(plain.body))
+            await self.reply_result(scope, receive, send, reply)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (everything has an answer)
+            await self._reply_error(scope, send, error)
+        finally:
+            self._open.discard(scope)
+
+    async def reply_result(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
+        """Send the reply of a handler.
+
+        Raises:
+            ProblemError: The request is a read, and its client has lost access meanwhile.
+        """
+        if state_of(scope).is_read and (problem := self.context.why_revoked(scope)) is not None:
+            raise problem
+        if reply.stream is not None and scope["method"] != "HEAD":
+            await self.stream(scope, receive, send, reply)
+        else:
+            await self.reply(scope, send, reply, self.context.standing(fresh=True))
+
+    async def _reply_error(self, scope: Scope, send: Send, error: Exception | asyncio.CancelledError) -> None:
+        """Answer a request that has failed, or that this endpoint has cancelled."""
+        if isinstance(error, Exception):
+            problem = self._unrouted(scope, error) if isinstance(error, HTTPException) else as_problem(error)
+            await self._reply_problem(scope, send, problem)
+        elif (revoked := state_of(scope).revoked) is not None:
+            await self._end_revoked(scope, send, revoked)
+        elif self.context.stopping:  # the server waits no longer; the client gets a reply instead of a closed connection
+            await self._reply_problem(scope, send, left_unanswered(scope["method"]))
+        else:
+            raise error
 
     def _use_forwarded_address(self, scope: Scope, forwarded_for: bytes) -> None:
         """Replace the address of a trusted proxy with that of its client."""
@@ -239,7 +273,7 @@ class _Row:
         self.methods: Final = [endpoint.method, "OPTIONS"] if is_probe else [endpoint.method]
         """HAProxy's health checks use OPTIONS by default."""
         self._app = app
-        self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(endpoint.request or msgspec.Struct)
+        self.decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(endpoint.request or msgspec.Struct)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         endpoint, state = self.endpoint, state_of(scope)
@@ -255,20 +289,15 @@ class _Row:
         call = Call(app.context, app.events, None, query, scope["path_params"], fields, wait_s)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
-        state.is_read = is_read = not endpoint.mutates or endpoint.role is Role.READ
+        state.is_read = not endpoint.mutates or endpoint.role is Role.READ
         if endpoint.mutates:
             reply = await self._mutate(scope, await read_body(receive, fields, endpoint.body_bytes_max), call, caller)
         else:
             reply = await endpoint.handle(call)
-        if is_read and (problem := app.context.why_revoked(scope)) is not None:
-            raise problem
-        if reply.stream is not None and scope["method"] != "HEAD":
-            await app.stream(scope, receive, send, reply)
-            return
-        await app.reply(scope, send, reply, app.context.standing(fresh=True))
+        await app.reply_result(scope, receive, send, reply)
 
     async def _mutate(self, scope: Scope, body: bytes, call: Call, caller: Caller) -> Reply:
-        decoded = decode_json(body, call.fields, self._decoder)
+        decoded = decode_json(body, call.fields, self.decoder)
         expect = read_expectation(call.query)
         if expect is not None:
             if decoded.expect is not None:

@@ -103,6 +103,15 @@ class Endpoint(Description, frozen=True, kw_only=True):
         return (*self.query, "expect") if self.mutates else self.query
 
 
+class PlainCall(msgspec.Struct, frozen=True):
+    """A complete request for an endpoint with `is_call`, whose client the fast path has admitted."""
+
+    endpoint: Endpoint
+    fields: Fields
+    wait_s: float
+    body: bytes
+
+
 class Routes:
     """Collects the endpoints of one topic, in the order in which their handlers are defined."""
 

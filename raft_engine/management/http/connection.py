@@ -1,6 +1,6 @@
 """One client connection: chooses between the fast path and the parser, and enforces timeouts.
 
-Plain key-value requests take the fast path, all others the parser and the application. On one
+Plain key-value requests and calls take the fast path, all others the parser and the router. On one
 connection both are used in turn, in the order of the requests. `admission` limits the number of
 connections.
 Source: RFC 9110 15.5.9, RFC 9112 9.
@@ -9,6 +9,7 @@ Source: RFC 9110 15.5.9, RFC 9112 9.
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final, cast
@@ -16,10 +17,13 @@ from typing import Any, Final, cast
 from uvicorn.protocols.http.flow_control import FlowControl
 
 from raft_engine.management.admission import Admission
+from raft_engine.management.endpoint import PlainCall
 from raft_engine.management.http.fast_path import MORE, FastPath, Slot
 from raft_engine.management.http.parser import NEVER, ParsingConnection
+from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import DEFAULT_WAIT_S
+from raft_engine.management.request_state import STATE_KEY, RequestState
 
 REQUEST_ARRIVES_WITHIN_S: Final = 30.0
 SWEEP_INTERVAL_S: Final = 0.25
@@ -70,7 +74,6 @@ class Connection(ParsingConnection):
         "is_refused",
         "loop",
         "socket",
-        "timeout_keep_alive_task",
     )
 
     def __init__(self, fast_path: FastPath | None, admission: Admission, **kwargs: Any) -> None:
@@ -143,35 +146,56 @@ class Connection(ParsingConnection):
 
     def _take(self, fast_path: FastPath, data: bytes) -> None:
         """Begin the plain requests in `data`. The first other request goes to the parser, with
-        everything after it.
+        everything after it. So does everything after a call.
 
         Consecutive writes run concurrently, because the log keeps their order. Consecutive reads
         also run concurrently, because their order does not matter (RFC 9112 9.3.2).
         """
-        at, end = 0, len(data)
+        at, end, slots = 0, len(data), self._slots
         while at < end:
-            request = fast_path.find(data, at, self.host, self.certificate) if len(self._slots) < self._slots_max else None
+            request = fast_path.find(data, at, self.host, self.certificate) if len(slots) < self._slots_max else None
             if request is MORE and self._bodies.takes(end - at):
                 self._partial = data[at:]
-                if not self._slots and self.begun == NEVER:
+                if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
-            if request is None or request is MORE or (self._slots and self._slots[-1].is_read != (request.value is None)):
-                if self._slots or not self._slots_max:
+            if not request or request is MORE or request.call or (slots and slots[-1].is_read != (request.value is None)):
+                if slots or not self._slots_max:
                     self._hold(data[at:])
+                elif request is not None and request.call:
+                    self._begin_call(request.call)
+                    self._hold(self.parse(data[request.end :]))
                 else:
-                    self.idle_from = NEVER
                     self._hold(self.parse(data[at:]))
                 return
-            is_next = not self._slots
+            is_next = not slots
             if is_next:
                 self.begun, self.idle_from = NEVER, NEVER
-                if self.timeout_keep_alive_task is not None:
-                    self._unset_keepalive_if_required()
             at = request.end
             slot = Slot(fast_path, self._send_replies, request, is_next)
-            self._slots.append(slot)
+            slots.append(slot)
             slot.begin(request)
+
+    def _begin_call(self, call: PlainCall) -> None:
+        """Start the task of a call. From here on, the connection treats the call like a parsed request."""
+        self.begun = self.idle_from = NEVER
+        scope: Any = {"method": "POST", "client": self.client, STATE_KEY: RequestState(self.certificate, self.trust)}
+        self.cycle = Cycle(
+            scope=scope,
+            transport=self.transport,
+            flow=self.flow,
+            logger=self.logger,
+            access_logger=self.access_logger,
+            access_log=False,
+            default_headers=self.server_state.default_headers,
+            message_event=asyncio.Event(),
+            expect_100_continue=False,
+            keep_alive=True,
+            on_response=self.on_response_complete,
+        )
+        task = self.loop.create_task(self.cycle.run_asgi(functools.partial(cast("Any", self.config.app).answer_call, call)))
+        task.add_done_callback(self.tasks.discard)
+        self.tasks.add(task)
 
     def _hold(self, data: bytes) -> None:
         """Keep data until earlier replies are sent, and read no more."""

@@ -1,4 +1,4 @@
-"""The fast path for plain key-value requests, which parses the bytes directly and calls the engine.
+"""The fast path for plain key-value requests and calls of a class, which parses the bytes directly.
 
 **Problem.** Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical
 headers. These requests share one event loop with the engine, so their cost limits the node's
@@ -17,6 +17,10 @@ paths equal:
 - Replies are sent in the order of the requests. A request with another method, or a request for the
   parser, waits until all earlier requests are answered.
 - The replies are the same as without the fast path (tests/management/test_fast_path.py).
+
+A key-value request goes straight to the engine. A call of `connect` may wait for long, so it runs
+its route's handler in a task, which is revoked and stopped like the task of a parsed request
+(tests/management/test_fast_calls.py).
 
 Source: RFC 9112.
 """
@@ -41,9 +45,11 @@ from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import digest_of
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
+from raft_engine.management.endpoint import PlainCall
 from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
+    Fields,
     HeaderList,
     Reply,
     admit_origin,
@@ -51,6 +57,7 @@ from raft_engine.management.request_response import (
     read_fields,
     unescape,
 )
+from raft_engine.management.routes.calls import routes
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
 from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, fetch
@@ -75,6 +82,9 @@ _HEAD_AGE_S: Final = 0.01
 _PUT: Final = b"PUT /v1/kv/"
 _GET: Final = b"GET /v1/kv/"
 _TARGET_AT: Final = len(_PUT)
+_CALLS: Final = {f"{row.method} {row.path}".encode(): row for row in routes.endpoints}
+_CALL_STARTS: Final = {route[:_TARGET_AT] for route in _CALLS}
+_CALL_LINE: Final = re.compile(rb"([^?]+)(?:\?wait=(\d{1,5})ms)?")
 _VERSION: Final = b" HTTP/1.1\r\n"
 _VERSION_BYTES: Final = len(_VERSION)
 _KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@%/"
@@ -118,7 +128,8 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
     It holds the declared length of the body (or None), whether the block must be checked for each
     request, whether the connection's certificate decides the access, the digest of the token (empty
-    if none is needed), the token's permissions, and the intended cluster.
+    if none is needed), the token's permissions, the intended cluster, and the headers as a handler
+    gets them.
     """
 
     content_length: int | None
@@ -129,6 +140,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
     may_write: bool
     may_operate: bool
     cluster: bytes | None
+    fields: Fields
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
@@ -139,6 +151,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     consistency: bytes
     end: int
     """The position of the next request in the data."""
+    call: PlainCall | None = None
+    """The request, if it is a call of a class. Of the other fields, only `end` then has a meaning."""
 
 
 MORE: Final = Request(b"", None, b"", 0)
@@ -153,6 +167,7 @@ class FastPath:
     def __init__(self, context: Context, default_headers: Callable[[], HeaderList], now: Callable[[], float]) -> None:
         self.context = context
         self.now = now
+        self._has_store = context.node.has_store
         self._default_headers = default_headers
         self.security: Security | None = None
         self._heads: dict[bytes, Head] = {}
@@ -176,7 +191,8 @@ class FastPath:
         """
         start = data[at : at + _TARGET_AT]
         is_put = start == _PUT
-        if not is_put and start != _GET:
+        is_for_store = (is_put or start == _GET) and self._has_store
+        if not is_for_store and start not in _CALL_STARTS:
             return None
         head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
         if head_end < 0:
@@ -196,7 +212,7 @@ class FastPath:
         target = data[at + _TARGET_AT : line_end]
         body_at = head_end + 4
         if not is_put:
-            return _get(target, head, body_at)
+            return _get(target, head, body_at) if is_for_store else _call(data[at:line_end], head, data, body_at)
         length = head.content_length
         if length is None or length > BODY_BYTES_MAX or not head.may_write:
             return None
@@ -456,6 +472,19 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
     return None if key is None else Request(key, None, consistency, body_at)
 
 
+def _call(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
+    """Return the call with this method and target, like `FastPath.find`."""
+    match, length = _CALL_LINE.fullmatch(line), head.content_length
+    if match is None or match[1] not in _CALLS or length is None or length > BODY_BYTES_MAX:
+        return None
+    endpoint, end = _CALLS[match[1]], body_at + length
+    if not (head.may_read if endpoint.role is Role.READ else head.may_write):
+        return None
+    wait_s = int(match[2]) * 0.001 if match[2] else endpoint.default_wait_s
+    call = PlainCall(endpoint, head.fields, wait_s, data[body_at:end])
+    return Request(b"", None, b"", end, call) if len(data) >= end else MORE
+
+
 def _key(target: bytes) -> bytes | None:
     """Return the key in the rest of a path, or None if the path is not plain."""
     if target.translate(None, _KEY_LETTERS):
@@ -500,4 +529,4 @@ def _read_head(block: bytes, security: Security) -> Head | None:
     needs_certificate = bool(security.tokens) and fields.authorization is None
     cluster = fields.x_raft_cluster
     needs_check = bool(digest) or cluster is not None
-    return Head(None if length is None else int(length), needs_check, needs_certificate, digest or b"", *may, cluster)
+    return Head(int(length) if length else None, needs_check, needs_certificate, digest or b"", *may, cluster, fields)

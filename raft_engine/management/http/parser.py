@@ -106,7 +106,6 @@ class ParsingConnection(HttpToolsProtocol):
 
     def parse(self, data: bytes) -> bytes:
         """Parse data until requests have to wait for earlier replies, and return the rest."""
-        self._unset_keepalive_if_required()
         at = 0
         while at < len(data) and not self.is_refused:
             if self.pipeline:
@@ -246,12 +245,15 @@ class ParsingConnection(HttpToolsProtocol):
     # -- sending replies ---------------------------------------------------------------------------
 
     def on_response_complete(self) -> None:
-        if not self.pipeline:
-            if self._last_reply and not self.transport.is_closing():
-                self._send_last(self._last_reply)
-            elif not self.is_parsing:
+        """Go on with the next request. `idle_from` replaces the timer that uvicorn would start after each reply."""
+        if self.pipeline or self.transport.is_closing():
+            super().on_response_complete()
+        elif self._last_reply:
+            self._send_last(self._last_reply)
+        else:
+            self.flow.resume_reading()
+            if not self.is_parsing:
                 self.idle_from = self.loop.time()
-        super().on_response_complete()
 
     def send_400_response(self, msg: str) -> None:
         raise AssertionError(msg)  # called only by uvicorn's `data_received`, which is overridden

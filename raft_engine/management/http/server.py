@@ -18,7 +18,7 @@ from raft_engine.errors import TransportError
 from raft_engine.management.admission import Admission, connections_max, descriptors_max
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.control import NodeControl
-from raft_engine.management.http.connection import KEEP_ALIVE_S, Connection, sweep
+from raft_engine.management.http.connection import Connection, sweep
 from raft_engine.management.http.fast_path import FastPath
 from raft_engine.management.log_throttle import Recent
 from raft_engine.management.problems import PROBLEM_JSON, ProblemError, problem_body
@@ -51,7 +51,6 @@ class ManagementServer:
                 interface="asgi3",
                 proxy_headers=False,
                 server_header=False,
-                timeout_keep_alive=KEEP_ALIVE_S,
             ),
             self.app,
         )
@@ -153,8 +152,7 @@ class _Server(uvicorn.Server):
         """Run until `should_exit` is set. There is no socket, as an `Acceptor` accepts the connections."""
         self.config.load()
         now = asyncio.get_running_loop().time
-        if self._app.context.node.has_store:
-            self._fast_path = FastPath(self._app.context, lambda: self.server_state.default_headers, now)
+        self._fast_path = FastPath(self._app.context, lambda: self.server_state.default_headers, now)
         self.ready.set()
         await self.main_loop()
         await self.shutdown(sockets)
