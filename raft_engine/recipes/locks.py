@@ -8,6 +8,25 @@ agree.
 The waiters of one process share a lease on their places in the queue, which the first waiter
 renews. So the waiters of dead processes all disappear after one `ttl_s`, not one after the other.
 
+**Hand-over.** A release makes the next waiter the holder, with the lease of its place. The waiter
+reads this grant in its watch, and writes nothing. It counts the lease from a moment at which no node
+can have applied the lease's entry, so the lock again expires for the holder first. It knows two:
+
+1. When it first sent the request that was answered with "you wait". That entry renewed the lease
+   before the grant. An answer from the session belongs to an attempt that was sent no earlier.
+2. When a waiter of its line sent a read that did not see the lease yet (`Line.mark`).
+
+- The time of a renewal of the places is never used. A renewal that failed, or was applied after the
+  grant, leaves the grant with the index of an older lease.
+- Each request of a watch begins with a linearizable read. So a follower that lags can deliver a
+  grant late, but cannot show a state from before the request.
+- Both moments are on the waiter's clock. A new leader knows only lower bounds of ages (leases.py),
+  and neither `now_ms` nor `reset_time` has a part in them.
+- A grant is used only while its lease is fresh, because a caller that blocks its renewals relies on
+  about a whole `ttl_s`. Otherwise the waiter asks for the lock, which starts a new lease or puts it
+  back into the queue. That covers a paused waiter, and a grant that expired before it was read.
+- A cancelled waiter never believes that it holds the lock, and its release passes the grant on.
+
 A holder that was suspended may not know that its lock has expired. `token` grows with each holder,
 so that the systems which the lock protects can refuse a former holder. Source: Gray and Cheriton
 1989 (leases); Kleppmann 2016, "How to do distributed locking" (fencing tokens).
@@ -31,13 +50,15 @@ from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calls import NotYetSupported
 from raft_engine.recipes.member import MemberClient
-from raft_engine.recipes.shared_state import LockInfo, LockState, SharedState, Turn, process_of
+from raft_engine.recipes.shared_state import READS_GRANTS, Grant, LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.recipes.styles import Owner_co, Recipe, styled
 from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_ms
 from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
+FRESH_SHARE, FRESH_MAX_S = 0.05, 0.5
+"""A lease is fresh for this share of its time to live, and at most for this time."""
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
@@ -57,7 +78,7 @@ class Holder:
     """One use of a lock, in either style of calls."""
 
     def __init__(self, shared: SharedState, name: str, ttl_ms: int) -> None:
-        self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}"
+        self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}{READS_GRANTS}"
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
@@ -90,6 +111,7 @@ class Holder:
         try:
             with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
                 if await self._acquire(place, deadline):
+                    place.line.holder = self.owner
                     return True
         except GeneratorExit:  # the caller's event loop has ended
             raise
@@ -121,7 +143,9 @@ class Holder:
             has_asked = True
             if not token:
                 place.renewed_at = asked_at
-                expired = await self._until_turn(place, deadline)
+                expired = await self._until_turn(place, deadline, lease_from)
+                if self.is_held:
+                    return True
                 continue
             self.token, self.held_until = token, lease_from + self._ttl_ms / 1000
             if self.is_held:
@@ -134,42 +158,69 @@ class Holder:
     async def _ask(self, expired: int) -> int:
         """Take the lock or join its queue, with the newest command that all members have. Return
         the token, or 0.
+
+        An expired holder is replaced by an entry of its own. Otherwise the next holder's lease and
+        that of this caller's place could have the same index, and one could expire for the other.
         """
         shared, client, arguments = self._shared, self._shared.raft_client, (self._name, self.owner, self._ttl_ms, expired)
         if self._has_lease:
             try:
-                return int(await self._style.result(shared._lock_wait(*arguments)))
+                if expired:
+                    await self._style.result(shared.lock_queue(*arguments))
+                return int(await self._style.result(shared._lock_wait(self._name, self.owner, self._ttl_ms, 0)))
             except NotYetSupported:
                 self._has_lease = False
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
         state: LockState = await self._style.result((shared.lock_queue if has_queue else shared.lock_take)(*arguments))
         return state.token if state.owner == self.owner else 0
 
-    async def _until_turn(self, place: Place, deadline: float) -> int | None:
-        """Wait for a reason to ask again. Return `Turn.expired`, or None if the deadline has passed."""
-        if not place.is_first:
-            is_woken = await place.signal.wait(deadline - time.monotonic())
-            if not place.is_first:
-                return 0 if is_woken else None
-        watch = self._shared.raft_watch_lock(self._name, self.owner)
+    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> int | None:
+        """Wait for the lock, or for a reason to ask again. Return `Turn.expired`, or None if the
+        deadline has passed.
+        """
+        if not (place.is_first or await place.signal.wait(deadline - time.monotonic()) or place.is_first):
+            return None
+        watch = self._shared.raft_watch_lock(self._name, self.owner, place.line.holder)
         while True:
-            renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS if self._has_lease else math.inf
-            if renewal <= time.monotonic() < deadline:
+            period_s = self._ttl_ms / 1000 / RENEWALS if self._has_lease and place.is_first else math.inf
+            if place.renewed_at + period_s <= time.monotonic() < deadline:
                 place.renewed_at = time.monotonic()
-                with contextlib.suppress(Refused):  # the watch reports whether the place in the queue was lost
-                    await self._style.result(self._shared._lock_stay(self._name, self.owner, self._ttl_ms))
-                renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS
+                await self._stay(self.owner)
+            read_at, waits = self.now(), place.is_first and time.monotonic() < deadline
             try:
-                turn: Turn = await watch.next(min(deadline, renewal))
+                turn = await (watch.next(min(deadline, place.renewed_at + period_s)) if waits else watch.now())
             except Refused:
                 if time.monotonic() >= deadline:
                     raise
-                continue
-            if turn.must_ask:
+                turn = ""
+            if isinstance(turn, tuple):
+                await self._accept(turn, place, queued_at, read_at)
+                return 0
+            if isinstance(turn, Turn) and turn.must_ask:
                 return turn.expired
-            place.wake(turn.holder)
+            if not place.is_first:
+                return 0
+            place.wake(turn.holder if isinstance(turn, Turn) else turn)
             if time.monotonic() >= deadline:
                 return None
+
+    async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
+        """Hold the lock if its lease is fresh. If not, and the lock passes quickly, give the rest of
+        the line a fresh lease.
+        """
+        (token, changed, newest), (marked, marked_at) = grant, place.line.mark
+        lease_from = max(queued_at, marked_at) if changed > marked else queued_at
+        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._has_lease else 0
+        if self.now() - lease_from < fresh_s:
+            self.token, self.held_until = token, lease_from + self._ttl_ms / 1000
+        elif self.now() - read_at < fresh_s / 2 and (last := place.last_name()) != self.owner:
+            place.line.mark = newest, read_at
+            await self._stay(str(last))
+
+    async def _stay(self, waiter: str) -> None:
+        """Renew the places of this process, if `waiter` still has one."""
+        with contextlib.suppress(Refused):  # the watch reports whether the place in the queue was lost
+            await self._style.result(self._shared._lock_stay(self._name, waiter, self._ttl_ms))
 
     async def keep(self, released: Signal) -> None:
         """Renew the lock until it is released or lost."""

@@ -6,6 +6,7 @@ The objects that callers use are in shared.py, locks.py and queues.py.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Any, Final, Literal, NamedTuple, Self
 
 import msgspec
@@ -21,6 +22,15 @@ from raft_engine.recipes.waiting import Watch
 CLAIMS: Final = "\0claims/"
 """The claims of a queue are stored in `Shared.dicts`, under this prefix and the queue's name. A
 separate attribute would be missing from the snapshots of earlier versions.
+"""
+READS_GRANTS: Final = "g"
+"""A waiter asks for a `Grant` by ending its name with this letter. Earlier clients end theirs with
+a hexadecimal digit, and earlier members ignore the letter. A new query, parameter or field would
+change the program of every subclass, and members with different programs refuse some calls.
+"""
+Grant = tuple[int, int, int]
+"""The token of a lock that was passed to the waiter, `changed` of its lease, and an index that no
+lease of the waiter's process and `ttl_ms` on this lock has exceeded yet.
 """
 
 
@@ -132,8 +142,9 @@ class SharedState(Replicated):
     queues: Queues
     locks: Locks
 
-    def raft_watch_lock(self, name: str, owner: str) -> Watch:
-        return Watch(self.raft_client, Request(self.raft_codec, SharedState._lock_turn, {"name": name, "owner": owner}))
+    def raft_watch_lock(self, name: str, owner: str, known: str | None = None) -> Watch:
+        request = Request(self.raft_codec, SharedState._lock_turn, {"name": name, "owner": owner})
+        return Watch(self.raft_client, request, None if known is None else self.raft_codec.encode_result(known))
 
     def raft_watch_queue(self, name: str, *, with_claims: bool) -> Watch:
         return Watch(
@@ -209,14 +220,19 @@ class SharedState(Replicated):
         return (0, 0) if self.queues.get(name) else None
 
     @query
-    def _lock_turn(self, name: str, owner: str) -> Turn:
-        held = self.locks.get(name)
+    def _lock_turn(self, name: str, owner: str) -> Turn | Grant | str:
+        """Return a `Turn`. A waiter that reads grants gets only `Turn.holder` while it has to wait."""
+        held, reads_grants = self.locks.get(name), owner.endswith(READS_GRANTS)
+        if held is not None and held.owner == owner and reads_grants:
+            places = self.raft_state.leases.recorded.waiters.get(name, {})
+            return held.token, held.changed, max(held.token, held.changed, *places.values())
         if held is None or held.owner == owner:
             return Turn(must_ask=True)
         if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
             return Turn(must_ask=True, expired=held.changed)
         has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
-        return Turn(has_lost_place, holder=held.owner if process_of(held.owner) == process_of(owner) else "")
+        holder = held.owner if process_of(held.owner) == process_of(owner) else ""
+        return holder if reads_grants and not has_lost_place else Turn(has_lost_place, holder=holder)
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
@@ -429,7 +445,7 @@ class SharedState(Replicated):
     def _pass_on(self, name: str, waiting: Sequence[Waiter]) -> LockState | None:
         """Give a lock to the first waiter. Return the lock's state, or None if the lock is free.
 
-        The new holder keeps the lease of its place in the queue until it asks for the lock. So a
+        The new holder keeps the lease of its place in the queue until it renews the lock. So a
         dead waiter gets no extra time.
         """
         leases = self.raft_state.leases
@@ -447,8 +463,11 @@ class SharedState(Replicated):
     def _raft_keep_waiters(self, name: str, waiting: Sequence[Waiter]) -> None:
         """Replace the queue of a lock, and drop the leases that no waiter has any longer."""
         self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
-        by_lock, keys = self.raft_state.leases.recorded.waiters, {*map(_key_of, waiting)}
-        if places := {key: changed for key, changed in by_lock.pop(name, {}).items() if key in keys}:
+        by_lock = self.raft_state.leases.recorded.waiters
+        unused = {*by_lock.get(name, ())}
+        for waiter in takewhile(lambda _: unused, waiting):
+            unused.discard(_key_of(waiter))
+        if places := {key: changed for key, changed in by_lock.pop(name, {}).items() if key not in unused}:
             by_lock[name] = places
 
 

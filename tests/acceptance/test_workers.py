@@ -28,6 +28,7 @@ from raft_engine.recipes import Shared
 from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, Cluster, wait_until
 from tests.acceptance.peer_links import EncryptedLinks, Linked
+from tests.acceptance.releases import RELEASED, source_of
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.full
@@ -38,9 +39,11 @@ KINDS = ("gunicorn", "preload", "uvicorn", "pool", "script")
 
 
 @pytest.fixture
-def linked(make_cluster) -> Iterator[Linked]:
-    """Three nodes that serve `Shared`, whose links can be cut."""
+def linked(make_cluster, request, tmp_path) -> Iterator[Linked]:
+    """Three nodes that serve `Shared`, whose links can be cut. A parameter names the release of node 1."""
     cluster = make_cluster(3, **CALM)
+    if release := getattr(request, "param", None):
+        cluster[1].source = source_of(RELEASED[release], tmp_path)
     cluster.raftctl("cert", "ca", "--domain", cluster.name)
     cluster.raftctl("cert", "node", *(f"{node.node_id}=127.0.0.1" for node in cluster))
     ca, tokens, admin = (cluster.directory / name for name in ("certs/ca.crt", "tokens", "alice.token"))
@@ -98,13 +101,31 @@ class Workers:
             self._repeat(lambda port=port: self._request(port))
         self._repeat(self._run_script)
 
-    def _start(self, kind: str, *words: str) -> subprocess.Popen[bytes]:
+    def contend(self, source: Path, node_id: int) -> None:
+        """Start a process whose threads take the lock again and again, through one member."""
+        settings = json.dumps(self.settings | {"endpoints": self._cluster[node_id].url, "timeout_s": 600})
+        script = str(Path(__file__).with_name("workers.py"))
+        self._start(f"contender-{len(self.processes)}", "-P", script, WORKERS=settings, PYTHONPATH=str(source))
+
+    def until_held_by(self, kinds: set[str]) -> None:
+        before = len(self.noted("held"))
+        wait_until(lambda: kinds <= {line[0] for line in self.noted("held")[before:]}, f"{kinds} hold the lock")
+
+    def exclusive_holders(self) -> int:
+        """Check that the holders followed each other in the order of their tokens, and return their number."""
+        holders = {token: (since, until) for _, _, since, until, token in self.noted("held")}
+        assert len(holders) == len({(since, token) for _, _, since, _, token in self.noted("held")})
+        for first, second in itertools.pairwise(sorted(holders)):
+            assert holders[first][1] < holders[second][0]
+        return len(holders)
+
+    def _start(self, kind: str, *words: str, **variables: str) -> subprocess.Popen[bytes]:
         environment = self._cluster.environment(WORKERS=json.dumps(self.settings), KIND=kind, LEDGER=str(self._ledger))
         with self._log(kind).open("ab") as log:
             self.processes[kind] = subprocess.Popen(
                 [sys.executable, *words],
                 cwd=ROOT,
-                env=environment,
+                env=environment | variables,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -204,15 +225,41 @@ def test_workers_share_a_counter_a_queue_and_a_lock_while_members_fail(linked):
     assert len(begun) == len(workers.noted("done"))
     assert [*range(1, len(begun) + 1)] == sorted(total for _, _, total in workers.noted("sum"))
     assert [[item, True] for item in begun] == sorted(line[2:] for line in workers.noted("acked"))
-    holders = {token: (since, until) for _, _, since, until, token in workers.noted("held")}
-    assert len(holders) == len({(since, token) for _, _, since, _, token in workers.noted("held")})
-    for first, second in itertools.pairwise(sorted(holders)):
-        assert holders[first][1] < holders[second][0]
+    holders = workers.exclusive_holders()
     processes = Counter(kind for kind, _ in {(kind, process) for kind, process, *_ in workers.noted("held")})
     assert [] == [kind for kind in KINDS if processes[kind] < 2 - (kind == "uvicorn")]
-    print(f"{len(begun)} visits, {len(holders)} holders, in {dict(processes)} processes")
+    print(f"{len(begun)} visits, {holders} holders, in {dict(processes)} processes")
     cluster.settled()
     assert "equal on all 3 nodes" in cluster.raftctl("verify", "digest").stdout
+
+
+@pytest.mark.parametrize("linked", ["0.4.0"], indirect=True)
+def test_a_lock_is_exclusive_among_versions_while_processes_pause_and_links_are_cut(linked):
+    cluster, workers = linked.cluster, Workers(linked.cluster)
+    clients = [(ROOT, 1), (ROOT, 2), (ROOT, 3), (cluster[1].source, 2)]
+    try:
+        for client in clients:
+            workers.contend(*client)
+        member_of = {kind: node_id for kind, (_, node_id) in zip(workers.processes, clients, strict=True)}
+        workers.until_held_by({*member_of})
+
+        for kind, process in workers.processes.items():
+            process.send_signal(signal.SIGSTOP)
+            for _ in range(3):  # the others get past the places of the paused process only when these expire
+                workers.until_held_by(member_of.keys() - {kind})
+            process.send_signal(signal.SIGCONT)
+            workers.until_held_by({*member_of})
+
+        for node in cluster:
+            linked.links.cut([*linked.ways_to(node.node_id), *linked.ways_from(node.node_id)])
+            linked.links.wait_until_felt()
+            for _ in range(3):
+                workers.until_held_by({kind for kind, node_id in member_of.items() if node_id != node.node_id})
+            linked.links.heal()
+            workers.until_held_by({*member_of})
+    finally:
+        workers.end()
+    print(f"{workers.exclusive_holders()} holders")
 
 
 def test_raftctl_operates_a_served_class(linked):

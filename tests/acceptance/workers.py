@@ -15,6 +15,7 @@ import secrets
 import select
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import raft_engine
@@ -86,7 +87,20 @@ async def asgi(_scope, _receive, send):
     await send({"type": "http.response.body"})
 
 
-if __name__ == "__main__" and KIND == "pool":
+def contend() -> None:
+    while not select.select([sys.stdin], [], [], 0)[0]:
+        with contextlib.suppress(LockLost), shared.lock("only one", ttl_s=TTL_S) as lock:
+            since = time.monotonic()
+            note_held(lock, since)
+            shared.counter("visits").value()
+            note_held(lock, since)
+
+
+if __name__ == "__main__" and KIND.startswith("contender"):
+    with ThreadPoolExecutor(3) as threads:
+        for contender in [threads.submit(contend) for _ in range(3)]:
+            contender.result()
+elif __name__ == "__main__" and KIND == "pool":
     with multiprocessing.get_context("fork").Pool(4, maxtasksperchild=3) as pool:
         while not select.select([sys.stdin], [], [], 0)[0]:
             pool.map(visit, range(4), chunksize=1)

@@ -197,7 +197,8 @@ async def test_a_waiter_outlasts_a_loss_of_the_quorum(request_name):
 async def test_a_refusal_at_the_deadline_ends_the_wait(request_name):
     job = Job()
     job.occupy(until=1)
-    job.client.plan(request_name, PROMPT, Fate(no_quorum(), reply_s=1.5 if request_name == "watch" else 0.5))
+    fates = {"watch": [Fate(no_quorum(), reply_s=1.5)], "_lock_wait": [PROMPT, Fate(no_quorum(), reply_s=0.5)]}
+    job.client.plan(request_name, *fates[request_name])
     with pytest.raises(Refused):
         await job.lock(wait_s=1.5).acquire()
 

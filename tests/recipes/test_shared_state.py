@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raft_engine import Shared
-from raft_engine.recipes import LockInfo
-from raft_engine.recipes.shared_state import CLAIMS
+from raft_engine.recipes import LockInfo, shared_state
+from raft_engine.recipes.shared_state import CLAIMS, Turn
 from raft_engine.testing.replicated import in_memory
 
 TTL_MS = 10_000
@@ -106,3 +106,44 @@ def test_a_note_keeps_a_waiter_whose_age_it_does_not_record(shared):
     shared._lock_wait("job", "waiter.1", 1, 0)
     shared.raft_time_noted()
     assert ("waiter.1",) == shared.lock("job").inspect().waiting
+
+
+def test_only_a_waiter_that_reads_grants_gets_one(shared):
+    line_up(shared, "a.1", "a.2g")
+    assert (Turn(must_ask=True), "a.1") == (shared._lock_turn("job", "a.1"), shared._lock_turn("job", "a.2g"))
+
+
+def test_a_waiter_that_reads_grants_is_told_that_it_has_lost_its_place(shared, monkeypatch):
+    monkeypatch.setattr(Shared, "has_sessions", True)
+    line_up(shared, "a.1")
+    assert Turn(must_ask=True) == shared._lock_turn("job", "b.1g")
+
+
+def test_a_grant_names_the_newest_lease_of_its_lock(shared):
+    line_up(shared, "a.1", "b.1g")
+    queued = shared.index
+    shared.lock_release("job", "a.1")
+    assert (queued + 1, queued, queued + 1) == shared._lock_turn("job", "b.1g")
+    line_up(shared, "b.1g")
+    assert (queued + 1, queued + 2, queued + 2) == shared._lock_turn("job", "b.1g")
+    line_up(shared, "b.2g")
+    assert (queued + 1, queued + 2, queued + 3) == shared._lock_turn("job", "b.1g")
+
+
+def test_a_release_does_not_look_at_each_waiter_of_a_process(shared, monkeypatch):
+    line_up(shared, *(f"a.{number}" for number in range(20)))
+    seen, key_of = [], shared_state._key_of
+    monkeypatch.setattr(shared_state, "_key_of", lambda waiter: seen.append(waiter.owner) or key_of(waiter))
+    shared.lock_release("job", "a.0")
+    assert ["a.1", "a.2"] == seen
+
+
+def test_the_lease_of_a_process_ends_with_its_last_place(shared):
+    line_up(shared, "a.1", "b.1", "c.1")
+    shared.lock_release("job", "a.1")
+    assert [f"c/{TTL_MS}"] == [*shared.raft_state.leases.recorded.waiters["job"]]
+
+
+def test_the_interface_is_that_of_0_4():
+    """Members with different interfaces refuse some calls, which would fail during an upgrade."""
+    assert "d6c8a65680d3" == Shared().raft_program()

@@ -157,7 +157,7 @@ class Job:
     """The lock "job", as a caller sees it through `client`, and as another process sees it at once."""
 
     def __init__(self, kind=AsyncShared, client=Client):
-        cluster = MemoryCluster({1: Shared}, _LoopClock())
+        self.cluster = cluster = MemoryCluster({1: Shared}, _LoopClock())
         self.shared = kind()
         self.client = client(cluster, self.shared)
         self.shared.raft_connect(self.client)
