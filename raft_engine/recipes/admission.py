@@ -102,7 +102,7 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
             setting those aside would lose the effect. Programs before version 5 cannot rule that out.
     """
     programs = state.programs.in_force(members)
-    if all(program.id == state.program.id for program in programs.values()):
+    if {program.id for program in programs.values()} <= {state.program.id}:
         return []
     changes = [{*program.changes.get(command, ())} for program in programs.values()]
     only_adds = state.version >= TRACKED and set.intersection(*changes) in changes
@@ -181,7 +181,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
     state = codec.state
     neutral, programs = Neutral(call, state), state.programs.in_force(members)
     own = neutral.problem(state.program, is_command=is_command)
-    if own or (is_command and any(program.id != state.program.id for program in programs.values())):
+    if own or (is_command and {program.id for program in programs.values()} - {state.program.id}):
         problems = {
             node: own if program.id == state.program.id else neutral.problem(program, is_command=is_command)
             for node, program in programs.items()

@@ -145,6 +145,8 @@ class Announcer:
         self._old_writes: list[tuple[int, int]] = []
         self._forgets_at = 0.0
         self._has_waited = False
+        self._ready_with: object = None
+        """The members, programs and versions with which this node was last found to be ready."""
 
     def _is_due(self, raft: ServiceRaft) -> bool:
         state, members = self._state, members_of(raft)
@@ -224,10 +226,14 @@ class Announcer:
             Refused: There was no quorum in time.
             Fatal: The engine has stopped.
         """
+        facts = members_of(raft), self._state.programs, self._state.versions.copy()
+        if self._has_waited and facts == self._ready_with:
+            return
         # During a deploy, a node that lags would set aside attributes that are in effect already.
         own, programs = self._state.program, self._state.programs.in_force(members_of(raft)).values()
         is_mixed = any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
         if self._has_waited and not self._is_due(raft) and not is_mixed:
+            self._ready_with = facts
             return
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s

@@ -74,7 +74,6 @@ class Forwarder:
             Fatal: The engine has stopped.
         """
         attempt = _Attempt()
-        number = self.results.begin(outline_of(self.raft).applied.index)
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._write(data, attempt)
@@ -88,8 +87,6 @@ class Forwarder:
                 cause = cause or str(attempt.trouble)
             because = f": {cause}" if cause else ""
             raise self.no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
-        finally:
-            self.results.end(number)
 
     async def _write(self, data: bytes, attempt: _Attempt) -> WriteOutcome:
         while True:
@@ -117,10 +114,14 @@ class Forwarder:
         """
         connection = await self._connected(address)
         attempt.is_sent = True
-        reply = await connection.write(data)
-        if reply.log_id is None:
-            raise _error(reply)
-        result = await self.results.of(reply.log_id.index)
+        number = self.results.begin(outline_of(self.raft).applied.index)
+        try:
+            reply = await connection.write(data)
+            if reply.log_id is None:
+                raise _error(reply)
+            result = await self.results.of(reply.log_id.index)
+        finally:
+            self.results.end(number)
         if result is UNKNOWN:
             detail = (
                 f"the write is committed as {reply.log_id}, but this node installed a snapshot and does not know its result"
