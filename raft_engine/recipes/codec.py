@@ -23,13 +23,16 @@ in the plain form. The last item of the array lists the attributes that some oth
 command sees the initial values of those attributes, and cannot change them. The command also cannot
 change an attribute that the receiving member's version of the class lacks. An exact result is `c1 04`,
 then frames with one value.
+
+A query has no program id. If it has the word `columns` in that place, its result may have the form of
+values/columns.py. Members that lack this form ignore the word.
 """
 
 from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -51,6 +54,7 @@ from raft_engine.recipes.calls import (
 from raft_engine.recipes.program import Check, Program, result_place
 from raft_engine.recipes.state import MARK, RECORDED, State
 from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.columns import ColumnReader, ColumnWriter
 from raft_engine.recipes.values.exact import (
     NESTING_MAX,
     CannotKeep,
@@ -68,6 +72,7 @@ from raft_engine.types.reply import Reply
 
 EXACT_MARK: Final = MARK + bytes([RECORDED])
 """The first bytes of a call or a result in the exact encoding."""
+WANTS_COLUMNS: Final = "columns"
 
 
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
@@ -77,7 +82,8 @@ class ExactCall(msgspec.Struct, frozen=True, array_like=True):
         values: The arguments in the exact encoding, one for each of `parameters`.
         now_ms: The wall clock of the member that wrote the entry. In a query, this is 0 or a random
             ticket (see slow_queries.py).
-        program: The id of that member's program, which the arguments are known to fit.
+        program: The id of that member's program, which the arguments are known to fit. In a query,
+            this is empty or `WANTS_COLUMNS`.
         wants_plain: Whether the caller reads only plain results.
         without: The attributes of that program which another member lacks.
     """
@@ -120,6 +126,7 @@ class _Listed:
 
 
 _NEUTRAL: Final = _Listed({})
+_NO_CLASSES: Final = _Listed(dict.fromkeys(BUILT_IN))
 
 
 class Neutral:
@@ -183,7 +190,9 @@ class Codec:
         others = self.state.methods(is_command=isinstance(method, Command)).values()
         return all(other.method is method.method for other in others if other.plain_name == method.plain_name)
 
-    def call(self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False) -> ExactCall:
+    def call(
+        self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False, form: str = ""
+    ) -> ExactCall:
         """Convert arguments to their annotations, unless `is_typed` says that this is done, and encode them.
 
         Raises:
@@ -192,7 +201,7 @@ class Codec:
         """
         types = method.types
         if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
-            return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]))
+            return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=form)
         writer, values = Writer(self._named, Purpose.CALL), []
         for name, value in arguments.items():
             try:
@@ -205,7 +214,7 @@ class Codec:
             except (TypeError, OverflowError) as error:
                 kind = TypeError if isinstance(error, TypeError) else OverflowError
                 raise kind(f"the argument {name} of {method.name} cannot be sent: {error}") from None
-        return ExactCall(method.name, [*arguments], b"".join(writer.finish()))
+        return ExactCall(method.name, [*arguments], b"".join(writer.finish()), program=form)
 
     def arguments(self, call: ExactCall) -> dict[str, Any]:
         """Decode arguments that fit this program.
@@ -221,17 +230,18 @@ class Codec:
             raise ValueError(reader.foreign[0][1])
         return arguments
 
-    def encode_result(self, result: object) -> bytes:
-        """Encode a result in the exact form.
+    def encode_result(self, result: object, *, by_columns: bool = False) -> bytes:
+        """Encode a result in the exact form, with columns only if `by_columns` allows them.
 
         Raises:
             CannotKeep: The result contains a value that cannot be encoded.
         """
         if type(result) in SCALARS:
             return EXACT_MARK + frame_of([result])
-        writer = Writer(self.state.names, Purpose.CALL)
-        writer.write(result)
-        return b"".join((EXACT_MARK, *writer.finish()))
+        if by_columns:
+            with suppress(Exception):
+                return _written(ColumnWriter(self.state.names), result)
+        return _written(Writer(self.state.names, Purpose.CALL), result)
 
     def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
         """Decode a result in either form.
@@ -250,13 +260,23 @@ class Codec:
                 return conformed(result, method.types.get("return", Any), Role.RESULT)
         return result
 
-    def _read_result(self, method: Method[..., Any], data: bytes) -> Iterator[Any]:
+    def _read_result(self, method: Method[..., Any], data: bytes) -> list[Any]:
         def renamed(shape: Shape) -> Any:
             seen = [known.name or "" for known in reader.shapes]
             return self.state.names.find(self.state.program.successor_of_shape(shape, result_place(method), seen) or "")
 
-        reader = Reader(self.state.names, renamed=renamed, is_lenient=True)
-        return reader.read([data])
+        reader = ColumnReader(self.state.names, renamed=renamed, is_lenient=True)
+        values = [*reader.read([data])]
+        if reader.has_columns and len({self.state.names.find(it.name) is None for it in reader.shapes if it.name}) > 1:
+            # The successor of a missing class depends on which known classes precede it, row by row.
+            (result,) = ColumnReader(_NO_CLASSES).read([data])
+            return self._read_result(method, self.encode_result(result)[len(EXACT_MARK) :])
+        return values
+
+
+def _written(writer: Writer, result: object) -> bytes:
+    writer.write(result)
+    return b"".join((EXACT_MARK, *writer.finish()))
 
 
 class Request:
@@ -267,8 +287,12 @@ class Request:
         then: A function that converts the result before the caller gets it.
     """
 
-    def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any]) -> None:
+    def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any], form: str = "") -> None:
         """Encode the call.
+
+        Args:
+            form: `WANTS_COLUMNS` for a query that runs once. A watch compares the bytes of results,
+                so it needs the form that members of all versions have.
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -280,7 +304,7 @@ class Request:
         self._arguments = arguments
         self._plain = b""
         try:
-            self.data = codec.call(method, arguments).encoded()
+            self.data = codec.call(method, arguments, form=form).encoded()
         except Exception as error:
             if not self._may_be_plain(error):
                 raise

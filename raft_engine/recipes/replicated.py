@@ -67,7 +67,7 @@ from raft_engine.recipes.calls import (
     query,
 )
 from raft_engine.recipes.clock import RESET, TimeReset, not_ahead
-from raft_engine.recipes.codec import Codec, ExactCall, Request, decode_any_call
+from raft_engine.recipes.codec import WANTS_COLUMNS, Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.replaying import Replay
@@ -248,7 +248,7 @@ class Replicated(ServedMachine):
     def _raft_send(self, what: Method[..., Any], arguments: dict[str, Any], then: Callable[[Any], Any] | None) -> Any:
         client = self.raft_client
         try:
-            request = Request(self.raft_codec, what, arguments)
+            request = Request(self.raft_codec, what, arguments, "" if isinstance(what, Command) else WANTS_COLUMNS)
         except Rejected as error:  # raise the error where the call is awaited, like a member's refusal
             return client.style.run(_raise(error))
         request.then = then
@@ -354,15 +354,15 @@ class Replicated(ServedMachine):
         try:
             run = functools.partial(what.run, typed=typed)
             result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
-            return Reply(self._raft_encoded(result, is_plain=isinstance(call, Call)))
+            return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             return self._raft_failure(error) or Failure(cast("Exception", error))
 
-    def _raft_encoded(self, result: object, *, is_plain: bool) -> bytes:
-        """Encode a result. If the exact form cannot hold the result, try the plain form."""
-        if not is_plain:
+    def _raft_encoded(self, result: object, call: Call | ExactCall) -> bytes:
+        """Encode a query's result. If the exact form cannot hold the result, try the plain form."""
+        if isinstance(call, ExactCall):
             with contextlib.suppress(TypeError):
-                return self.raft_codec.encode_result(result)
+                return self.raft_codec.encode_result(result, by_columns=call.program == WANTS_COLUMNS)
         return encode_in_order(result)
 
     def raft_prepare(self) -> None:

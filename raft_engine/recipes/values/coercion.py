@@ -11,22 +11,25 @@ from __future__ import annotations
 import copy
 import enum
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Mapping
-from itertools import repeat
-from operator import is_
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain, repeat
+from operator import attrgetter, is_
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, is_typeddict
 
 import msgspec
 
 from raft_engine.recipes.values.annotations import bare, hints_of, model_fields
-from raft_engine.recipes.values.exact import is_plain
+from raft_engine.recipes.values.exact import ROWS_MIN, is_plain
 from raft_engine.recipes.values.fields import declared_fields
-from raft_engine.recipes.values.kinds import KINDS, SCALARS, in_order, kind_of
+from raft_engine.recipes.values.kinds import KINDS, SCALARS, SLICE, in_order, kind_of
 from raft_engine.recipes.values.plain import encode_in_order
 
 SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
+_LEAVES: Final = SCALARS.union(KINDS).difference(SEQUENCES, MAPPINGS)
+"""The types whose contents are never converted."""
 _MISFITS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError)
 
 
@@ -125,7 +128,45 @@ class _Walk:
         is_scalar = annotation in (Any, *SCALARS)
         if is_scalar and {*map(type, found)} <= (SCALARS if annotation is Any else {annotation}):
             return found
+        if len(found) >= ROWS_MIN and self._role is Role.RESULT:
+            with suppress(AttributeError, *_MISFITS):
+                if self._fit(found, annotation):
+                    return found
         return [*map(self.visit, found, repeat(annotation))]
+
+    def _fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
+        """Return True only if `visit` would change none of these parts of a result. This decides
+        once for each type, and returns False in case of doubt.
+
+        Args:
+            outer: The annotations around this one. Values of a recursive type may form a cycle.
+        """
+        if len(values) > SLICE:
+            return all(self._fit(values[at : at + SLICE], annotation, *outer) for at in range(0, len(values), SLICE))
+        types, annotation = {*map(type, values)}, bare(annotation)
+        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        if types <= _LEAVES.intersection(arguments if cls in (Union, UnionType) else [cls]):
+            return True
+        if cls in (Any, object):
+            return is_plain([*values])
+        if len(types) > 1:
+            return all(self._fit([it for it in values if type(it) is one], annotation, *outer) for one in types)
+        if cls in (Union, UnionType):
+            return any(_is_instance(values[0], bare(it)) and self._fit(values, it, *outer) for it in arguments)
+        if cls is Literal:
+            return all(_is_instance(value, annotation) for value in {*values})
+        if not isinstance(cls, type) or annotation in outer or not _is_instance(values[0], cls):
+            return not isinstance(cls, type)
+        # Like `_object`, look into a shared object only once.
+        distinct = dict(zip(map(id, values), values, strict=True))
+        objects = distinct if declared_fields(*types) else {}
+        if known := objects.keys() & self._objects.keys():
+            is_same = all(self._objects[address] is objects.pop(address) for address in known)
+            return is_same and self._fit([*objects.values()], annotation, *outer)
+        columns = _columns([*distinct.values()], cls, arguments)
+        if all_fit := all(self._fit(column, inner, annotation, *outer) for column, inner in columns):
+            self._objects.update(objects)
+        return all_fit
 
     def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
         if issubclass(cls, Mapping):
@@ -138,13 +179,7 @@ class _Walk:
         else:
             new = self._items(old, arguments[0] if arguments else Any)
         if cls not in SEQUENCES:
-            cls = (
-                type(value)
-                if type(value) in SEQUENCES and isinstance(value, cls)
-                else list
-                if issubclass(list, cls)
-                else set
-            )
+            cls = next((option for option in (type(value), list) if option in SEQUENCES and issubclass(option, cls)), set)
         is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
         if is_kind and all(map(is_, old, new)):
             return value
@@ -201,6 +236,29 @@ class _Walk:
                     changed, name, new
                 )
         return self._objects[id(value)]
+
+
+def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Iterable[tuple[Sequence[Any], Any]]:
+    """Return what instances of `cls` hold, as columns with their annotations. All have the same type.
+
+    Raises:
+        ValueError: The values have to be visited one by one.
+    """
+    own: Any = type(values[0])
+    first, second = (*arguments, Any, Any)[:2]
+    if is_typeddict(cls) and own is dict and (hints := hints_of(cls)).keys() >= {*chain.from_iterable(values)}:
+        return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
+    if is_typeddict(cls) or (is_abstract_collection(cls) and own not in (list, dict)):
+        raise ValueError("the container itself may be converted")
+    if own in MAPPINGS:
+        return [([*chain.from_iterable(values)], first), ([*chain.from_iterable(map(dict.values, values))], second)]
+    if cls is tuple and arguments and ... not in arguments:
+        return zip(zip(*values, strict=True), arguments, strict=True)
+    if own in SEQUENCES:
+        return [([*chain.from_iterable(values)], first)]
+    if issubclass(own, tuple) and hasattr(own, "_fields"):
+        return zip(zip(*values, strict=True), map(hints_of(own).get, own._fields, repeat(Any)), strict=True)
+    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(own).items()]
 
 
 def _is_instance(value: object, annotation: Any) -> bool:

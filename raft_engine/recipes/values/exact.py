@@ -36,6 +36,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import gc
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
@@ -70,7 +71,7 @@ from raft_engine.recipes.values.kinds import (
     fields_of,
     has_identity,
     kind_of,
-    layout_of,
+    slots_of,
 )
 
 RUN, BEGIN, END, WHOLE, SAME, NAMED, SHAPE, PLAIN = range(8)
@@ -83,6 +84,8 @@ DEPTH_MAX: Final = 1_000_000
 """Only a frozen object that contains itself reaches this depth."""
 NESTING_MAX: Final = 400
 """The deepest nesting of an argument. Python compares and copies values by recursion."""
+ROWS_MIN: Final = 12
+"""Fewer values than this are handled faster one by one than as a column."""
 _PLAIN_TYPES: Final = SCALARS | {list, dict}
 _BIG_INT, _ODD_TEXT = 1, 2
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -159,17 +162,20 @@ class Foreign:
 
 def is_plain(value: object) -> bool:
     """Return whether msgpack preserves a value: only lists, dicts and scalars, with no shared container."""
-    level, seen = [value], set[int]()
-    for _ in range(NESTING_MAX + 1):
+    return type(value) in _PLAIN_TYPES and are_plain([value], set(), NESTING_MAX, math.inf)
+
+
+def are_plain(level: list[Any], seen: set[int], depth_max: int, width_max: float) -> bool:
+    """Like `is_plain`, for several values. The addresses of their containers are added to `seen`."""
+    for _ in range(depth_max + 1):
         types = {*map(type, level)}
         if types <= SCALARS or not types <= _PLAIN_TYPES:
             return types <= SCALARS
         containers = [item for item in level if type(item) not in SCALARS]
         expected = len(seen) + len(containers)
         seen.update(map(id, containers))
-        if len(seen) < expected:
+        if len(seen) < expected or len(level := gc.get_referents(*containers)) > width_max:
             return False
-        level = gc.get_referents(*containers)
     return False
 
 
@@ -243,14 +249,17 @@ class Writer:
             return None
         if has_identity(cls) and self._is_repeated(value):
             return None
-        fields, marks = {} if cls is dict or cls is list else fields_of(value), ""
-        if fields and self._purpose is not Purpose.VERSION_3:
-            marks = marks_of(cls, fields)
+        fields = {} if cls is dict or cls is list else fields_of(value)
+        return self._open(self._shape(cls, kind, fields), chain(fields.values(), kind.parts(value)))
+
+    def _shape(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
+        """Return the number of an object's shape, which is defined at its first use."""
+        marks = marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
         shape = self._shapes.get((cls, marks, *fields))
         if shape is None:
             name = None if cls in KINDS else self._name(cls)
             shape = self._define((cls, marks, *fields), Shape(kind, name, [*fields], has_identity(cls), marks))
-        return self._open(shape, chain(fields.values(), kind.parts(value)))
+        return shape
 
     def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
         if isinstance(value.shape, str):
@@ -285,7 +294,7 @@ class Writer:
             self._tokens.append((WHOLE, shape, first))
             return None
         self._tokens.append((BEGIN, shape))
-        return iter(first) if len(first) < SLICE else self._outside_runs(first, parts)
+        return iter(first) if len(first) < min(ROWS_MIN, SLICE) else self._outside_runs(first, parts)
 
     def _is_run(self, parts: list[Any]) -> bool:
         """Return whether the parts can be encoded in one step. If they can, add their weight to the
@@ -299,11 +308,16 @@ class Writer:
         self._weight += weight + ITEM_WEIGHT * len(parts)
         return True
 
+    def _add_slice(self, part: list[Any]) -> bool:
+        """Add some parts of an object as one token, if that is possible."""
+        if is_run := self._is_run(part):
+            self._tokens.append((RUN, part))
+        return is_run
+
     def _outside_runs(self, part: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Add the slices that hold only scalars, and yield the items of the other slices."""
+        """Add the slices that fit into one token, and yield the items of the other slices."""
         while part:
-            if self._is_run(part):
-                self._tokens.append((RUN, part))
+            if self._add_slice(part):
                 self._flush()
             else:
                 yield from part
@@ -337,8 +351,11 @@ def frame_of(tokens: list[Any]) -> bytes:
 
 
 def scalars_in(data: bytes) -> list[Any] | None:
-    """Decode a small frame of scalars without a `Reader`. Return None for any other data."""
-    if len(data) > FRAME_WEIGHT or int.from_bytes(data[:4], "big") != len(data) - 4:
+    """Decode a small frame of scalars without a `Reader`. Return None for any other data.
+
+    A frame whose first token is a short array, `90` to `9f`, is not decoded in vain.
+    """
+    if len(data) > FRAME_WEIGHT or b"\x90" <= data[5:6] <= b"\x9f" or int.from_bytes(data[:4], "big") != len(data) - 4:
         return None
     tokens = _decode(data[4:])
     return tokens if SCALARS.issuperset(map(type, tokens)) else None
@@ -473,7 +490,7 @@ class Reader:
             return shape
         assert kind is not None, "it equals a kind"
         if shape.name is not None:
-            declared, slots = declared_fields(cls), (layout_of(cls) or ((), None))[0]
+            declared, slots = declared_fields(cls), slots_of(cls)
             marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
             unknown = [name for name in shape.fields if name not in declared and name not in slots]
             has_place = kind is not STRUCT and cls.__dictoffset__ != 0
@@ -574,7 +591,7 @@ def set_fields(value: Any, fields: dict[str, Any], *, is_old: bool = False) -> N
         ValueError: A new field has no default.
     """
     cls: type = type(value)
-    slots = (layout_of(cls) or ((), None))[0]
+    slots = slots_of(cls)
     for name, item in completed(cls, fields, is_old=is_old).items():
         if name in slots:
             object.__setattr__(value, name, item)

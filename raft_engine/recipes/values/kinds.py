@@ -256,7 +256,7 @@ URL: Final = Kind("Url", lambda value: (str(value),), lambda cls, parts: cls(_on
 """The kinds of fields of Pydantic models that 0.4.0 cannot read. Their classes are named like those
 of the application, so a call is written only if the programs of all members have them.
 """
-BUILT_IN: Final = {kind.name: cls for cls, kind in KINDS.items()}
+BUILT_IN: Final[dict[str, type]] = {kind.name: cls for cls, kind in KINDS.items()}
 BY_NAME: Final = {kind.name: kind for kind in (*KINDS.values(), OBJECT, STRUCT, ENUM, PATTERN, URL)}
 
 
@@ -304,6 +304,11 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
     members = [item for base in reversed(cls.__mro__) if base not in KINDS for item in vars(base).items()]
     slots = tuple(name for name, member in members if isinstance(member, MemberDescriptorType))
     return slots, frozenset(name for name, member in members if isinstance(member, functools.cached_property))
+
+
+def slots_of(cls: type) -> tuple[str, ...]:
+    """Return the fields of a class that are not stored in a `__dict__`."""
+    return (layout_of(cls) or ((), None))[0]
 
 
 def fields_of(value: Any) -> dict[str, Any]:
