@@ -36,12 +36,15 @@ from command_line import COMMAND_GROUPS
 from connect_rows import CONNECT_GROUPS
 from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
+from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
-GROUPS = ENGINE_GROUPS | {"frozen-disk": frozen_disk} | CONNECT_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
+GROUPS = (
+    ENGINE_GROUPS | {"frozen-disk": frozen_disk} | CONNECT_GROUPS | {"results": results} | COMMAND_GROUPS | OPERATION_GROUPS
+)
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05

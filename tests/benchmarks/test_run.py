@@ -167,6 +167,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "snapshot-stall",
         "frozen-disk",
         "connect",
+        "results",
         "command-line",
         "command-line-tls",
         "operations",
