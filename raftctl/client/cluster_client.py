@@ -397,10 +397,13 @@ class HttpClusterClient:
         A node that is unreachable, knows no leader or does not participate has done nothing, so the next node
         is tried. A removed node never knows a leader. The next node is also tried after a read that was not
         confirmed in time.
+
+        A request that needs the leader goes to the last known leader first. If that node no longer leads, it
+        refuses like any other node. All other reads stay with the endpoints that the operator chose.
         """
-        order = self._nodes.known.order
-        known = [*order, *(url for url in self._nodes.urls.values() if url not in order)]
-        urls = [url for url in known if url not in self._nodes.strangers]
+        known = dict.fromkeys([*self._nodes.known.order, *self._nodes.urls.values()])
+        first = self._nodes.known.leader if _needs_leader(method, path) else None
+        urls = sorted((url for url in known if url not in self._nodes.strangers), key=lambda url: url != first)
         selector = EndpointSelector(urls, self._nodes.known, self._probe)
         refused: Reply | None = None
         while (url := selector.next()) is not None:
@@ -438,6 +441,9 @@ class HttpClusterClient:
         except CtlError:
             self._nodes.known.note(url, is_silent=True)
             raise
+        if _needs_leader(method, path):
+            has_failed = reply.status == 421 or reply.status >= 500 or cannot_serve(reply)
+            self._nodes.known.leader = None if has_failed else url
         return require_endpoint(require_explanation(reply, method, url), method, url, path)
 
     def _probe(self, url: str) -> CtlError | None:
@@ -492,6 +498,11 @@ class HttpClusterClient:
         send = self._http.send if node is None else partial(send_to_node, self._http, node)
         reply = send(method, url + path, body=content, headers=None if body is None else _JSON, wait_s=wait_s)
         return require_explanation(reply, method, url)
+
+
+def _needs_leader(method: str, path: str) -> bool:
+    """Return whether a follower refuses this key-value request."""
+    return method != "GET" or "consistency=lease" in path
 
 
 def _no_answer(silent: Sequence[CtlError]) -> CtlError:

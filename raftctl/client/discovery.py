@@ -354,6 +354,7 @@ class Discovery:
         if (answering := {node.management for node in observed.nodes if node.status}) and answering <= self.balancers:
             self.urls |= {node: min(answering) for node in self._homes if observed.status(node) is None}
         self._leader = observed.leader_id
+        self.known.leader = self.urls.get(self._leader or 0)
         self._surveyed = True
         self._has_old_nodes |= any(status.is_before(3) for status in observed.statuses)
 

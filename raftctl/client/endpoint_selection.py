@@ -31,6 +31,8 @@ class EndpointHistory:
         """Endpoints that have answered."""
         self.unanswered: set[str] = set()
         """Endpoints that did not answer a status poll, and may be slow or gone."""
+        self.leader: str | None = None
+        """The URL at which the leader last answered. It is forgotten as soon as a request fails there."""
 
     def note(self, url: str, *, is_silent: bool) -> None:
         """Remember whether this endpoint answers."""
@@ -40,6 +42,8 @@ class EndpointHistory:
             self.move_to_end(url)
 
     def move_to_end(self, url: str) -> None:
+        if url == self.leader:
+            self.leader = None
         if url in self.order:
             self.order.remove(url)
             self.order.append(url)

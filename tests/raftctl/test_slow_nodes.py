@@ -96,8 +96,7 @@ def test_a_leader_that_hangs_is_not_waited_for_once_another_one_leads(cluster, r
     cluster.lead(3)
     cluster.down[2] = httpx.ReadTimeout("paused")
     hangs = problem(421, "not_leader", leader={"id": 2, "management": url(2)})
-    leads = problem(421, "not_leader", leader={"id": 3, "management": url(3)})
-    cluster.answers("/v1/kv/colour", hangs, leads, method="PUT", node=1)
+    cluster.answers("/v1/kv/colour", hangs, method="PUT", node=1)
     raftctl("kv put colour blue --timeout 0")
-    assert [1, 1, 3] == [node for _, node, _, _ in cluster.mutations]
+    assert [1, 3] == [node for _, node, _, _ in cluster.mutations]  # the poll in between has found node 3
     assert ["/livez"] == [path for _, node, path, _ in cluster.requests if node == 2 and path != "/v1/status"]

@@ -1,0 +1,98 @@
+"""Key-value requests go to the last known leader, for as long as it serves them."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+import httpx
+import pytest
+
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.http import Http
+from raftctl.errors import CtlError
+from tests.raftctl.fake_cluster import node_of, problem, url
+from tests.raftctl.rejoin_cluster import RejoinCluster
+
+CLUSTER = RejoinCluster
+
+
+@pytest.fixture(autouse=True)
+def refusals(cluster, monkeypatch):
+    """Let node 2 lead, make the followers refuse as real nodes do, and return the nodes that have refused."""
+    refused, serve = [], cluster._key_value
+
+    def answer(request):
+        if node_of(request) == cluster.leader or (request.method == "GET" and b"=lease" not in request.url.query):
+            return serve(request)
+        refused.append(node_of(request))
+        return problem(421, "not_leader", leader={"id": cluster.leader, "management": url(cluster.leader)})
+
+    cluster.lead(2)
+    monkeypatch.setattr(cluster, "_key_value", answer)
+    return refused
+
+
+@pytest.fixture(params=[[1], [1, 2, 3]], ids=["one endpoint", "all endpoints"])
+def client(request):
+    with closing(HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in request.param])) as client:
+        yield client
+
+
+def put(client, times=1):
+    for _ in range(times):
+        client.kv_put(b"k", b"v", revision=None, create=False, request_id="r")
+
+
+def asked(cluster):
+    return [node for _, node, path, _ in cluster.requests if path.startswith("/v1/kv")]
+
+
+def test_only_the_first_write_is_refused(client, refusals):
+    put(client, times=5)
+    assert refusals == [1]
+
+
+def test_only_the_first_page_of_a_lease_read_is_refused(client, refusals):
+    for _ in range(3):
+        client.kv_list(b"", after=None, limit=1, consistency="lease", content="keys")
+    assert refusals == [1]
+
+
+def test_no_write_of_a_runbook_is_refused(cluster, raftctl, refusals):
+    raftctl("rejoin-node 3 --yes --confirm demo")
+    assert "/v1/kv/raftctl/lock" in cluster.paths
+    assert refusals == []
+
+
+def test_a_change_of_leader_costs_one_refusal(cluster, client, refusals):
+    client.observe()
+    cluster.lead(3)
+    put(client, times=3)
+    assert refusals == [2]
+
+
+@pytest.mark.parametrize("consistency", ["stale", "linearizable"])
+def test_other_reads_stay_with_the_first_endpoint(cluster, client, consistency):
+    put(client)
+    client.kv_get(b"k", consistency=consistency)
+    assert asked(cluster) == [1, 2, 1]
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        httpx.ConnectError("refused"),
+        httpx.ReadTimeout("paused"),
+        problem(503, "no_leader"),
+        problem(409, "recovering"),
+        problem(504, "outcome_unknown"),
+    ],
+)
+def test_a_leader_that_fails_is_forgotten(cluster, client, failure):
+    client.observe()
+    cluster.lead(1)
+    cluster.answers("/v1/kv/k", failure, method="PUT", node=2)
+    with suppress(CtlError):
+        put(client)
+    put(client, times=2)
+    assert asked(cluster).count(2) == 1
