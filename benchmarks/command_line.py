@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import base64
+import os
 import resource
 import statistics
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 
 import httpx
 from rows import Group, Options, Row, turns, wait_for_all
@@ -15,6 +17,8 @@ from systems import BIN, CLUSTER, ROOT, TLS_EVERYWHERE, BenchError, Ours, import
 
 PATRONICTL = "patronictl --help"
 PIP = "pip --version"
+MINIMAL = "minimal Typer program"
+ON_TERMINAL = "status on a terminal"
 TAB_KEY = {"_RAFTCTL_COMPLETE": "complete_bash", "COMP_WORDS": "raftctl sta", "COMP_CWORD": "1"}
 START_UP_ROUNDS = 15
 KEYS = 100_000
@@ -24,27 +28,35 @@ Run = Callable[[], None]
 
 
 def start_up(options: Options) -> Iterator[Row]:
-    """Short runs of raftctl beside `patronictl --help` and `pip --version`."""
+    """Short runs of raftctl beside other Python programs; with --beside, that commit's raftctl too."""
     if not (BIN / "patronictl").exists():
         raise BenchError("patronictl is missing (sh benchmarks/install.sh installs it)")
-    with Ours(tree=installed_build()) as system:
-        environment = _environment(system, system.tree)
-        for name, variables, peer, goal in (
-            ("status -o json", {}, PATRONICTL, 0.85),
-            ("trigger heartbeat", {}, PATRONICTL, 0.85),
-            ("--help", {}, PIP, 1.0),
-            ("", TAB_KEY, PIP, 1.4),
+    trees = _trees(options)
+    with Ours(tree=trees["ours"]) as system:
+        peers = {line: _program(line, importing(ROOT)) for line in (PATRONICTL, PIP)}
+        peers[MINIMAL] = _program(f"python -m benchmarks.minimal_program {system.urls[0]}/v1/status", importing(ROOT))
+        for name, words, variables, goals in (
+            ("status -o json", "status -o json", {}, {PATRONICTL: 0.85, MINIMAL: 1.3}),
+            ("status into a pipe", "status", {}, {MINIMAL: 1.3}),
+            (ON_TERMINAL, "status", {}, {MINIMAL: 1.3}),
+            ("trigger heartbeat", "trigger heartbeat", {}, {PATRONICTL: 0.85}),
+            ("--help", "--help", {}, {PIP: 1.0}),
+            ("at the Tab key", "", TAB_KEY, {PIP: 1.4}),
         ):
-            runs = {"ours": _program(f"raftctl {name}", environment | variables), peer: _program(peer, importing(ROOT))}
+            runs = {
+                who: _program(f"raftctl {words}", _environment(system, tree) | variables, on_terminal=name == ON_TERMINAL)
+                for who, tree in trees.items()
+            }
+            runs |= {peer: peers[peer] for peer in goals}
             for run in runs.values():
                 run()  # writes the bytecode
-            row = Row(f"raftctl {name or 'at the Tab key'}: start to end", "ms", {peer: goal}, below=True)
+            row = Row(f"raftctl {name}: start to end", "ms", goals, below=True)
             yield _timed(row, runs, max(START_UP_ROUNDS, options.rounds))
 
 
 def over_tls(options: Options) -> Iterator[Row]:
     """`kv list` and `rejoin-node` with 100,000 keys over TLS; with --beside, that commit's raftctl too."""
-    trees = {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
+    trees = _trees(options)
     with Ours(tree=trees["ours"], tls=TLS_EVERYWHERE) as system:
         leader = system.leader()
         with httpx.Client(base_url=system.urls[leader], verify=system.context, trust_env=False, timeout=60) as client:
@@ -64,6 +76,10 @@ def over_tls(options: Options) -> Iterator[Row]:
             )
 
 
+def _trees(options: Options) -> dict[str, Path]:
+    return {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
+
+
 def _environment(system: Ours, tree) -> dict[str, str]:
     """Return the environment in which the raftctl of `tree` finds the cluster through a context."""
     config = system.directory / "raftctl.toml"
@@ -72,12 +88,17 @@ def _environment(system: Ours, tree) -> dict[str, str]:
     return importing(tree) | {"RAFTCTL_CONFIG": str(config), "RAFTCTL_STATE": str(system.directory / "raftctl")}
 
 
-def _program(line: str, environment: Mapping[str, str]) -> Run:
+def _program(line: str, environment: Mapping[str, str], *, on_terminal: bool = False) -> Run:
+    """Return a run of a program. Nobody reads the terminal, so the output there must be short."""
     program, *words = line.split()
     variables = {name: value for name, value in environment.items() if name != "PYTHONDONTWRITEBYTECODE"}
 
     def run() -> None:
-        done = subprocess.run([BIN / program, *words], capture_output=True, check=False, env=variables)
+        ends = os.openpty() if on_terminal else ()
+        output = ends[1] if ends else subprocess.PIPE
+        done = subprocess.run([BIN / program, *words], stdout=output, stderr=subprocess.PIPE, check=False, env=variables)
+        for end in ends:
+            os.close(end)
         if done.returncode != 0:
             raise BenchError(f"{line} ended with {done.returncode}: {done.stderr.decode().strip()}")
 

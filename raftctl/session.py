@@ -5,18 +5,15 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Callable, Container, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from raft_engine.common.tls import why_exposed
-from raftctl import signals
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand
 from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.context_members import addresses_in, context_with, follow_members
-from raftctl.client.etcd.connecting import connect
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
@@ -26,19 +23,21 @@ from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
-from raftctl.command_table import COMMANDS, Needs, Works, instead_on_etcd, unsupported_options
+from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile
 from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
-from raftctl.config.warning import warnings_to
 from raftctl.credentials.renewal import how_to_renew
-from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning, timeout_meaning_of
+from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
 from raftctl.text import expiry, printable
+
+if TYPE_CHECKING:
+    from raftctl.client.etcd.etcd_client import EtcdClient
 
 _ELECTIONS: Final = 10
 """The number of election timeouts that a cluster with a quorum gets to elect a leader. Votes may split more than once."""
@@ -50,14 +49,6 @@ _UNKNOWN_CREDENTIAL: Final = Advice(
     "if yours was revoked, ask the cluster's admin for a new one",
 )
 _ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
-
-
-class TypedNode(str):
-    """A node as it was typed. The parser does not convert it, because only the session knows
-    whether the cluster is etcd, whose members have names.
-    """
-
-    __slots__ = ()
 
 
 class Session:
@@ -82,25 +73,11 @@ class Session:
         """A poll, and the lock of the cluster that was read with it."""
         self.seen: Observation | None = None
         """The last observation."""
-        self.dispatch: Callable[[Invocation, Sequence[str]], int] | None = None
-        """Parses a command line and calls its command."""
+        self.run_nested: Callable[[Command, Flags], tuple[Session, CtlError | None]]
+        """`Invocation.run_nested`, which is set when the command is called."""
         self._first_seen: Observation | None = None
         self.members_before_run: Mapping[str, str] = {}
         """The members' addresses at the start of the interrupted run that this command continues."""
-
-    def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
-        """Run another command as if it had been typed after `flags`. Return that command's session and error."""
-        assert self.dispatch is not None, "only a command runs another one"
-        nested, failure = Invocation(self.dispatch, flags), None
-        try:
-            with signals.restored():
-                code = self.dispatch(nested, command.argv[1:])
-                nested.session.exit_code = ExitCode(code)
-        except CtlError as error:
-            failure = error
-        finally:
-            nested.session.close()
-        return nested.session, failure
 
     def only_explain(self) -> None:
         """Explain actions instead of sending them. Like a dry run, this only reads."""
@@ -151,9 +128,9 @@ class Session:
     @property
     def etcd(self) -> EtcdClient:
         """The client of an etcd cluster, for the calls that only etcd supports."""
-        if not isinstance(client := self.client, EtcdClient):
+        if isinstance(self.client, HttpClusterClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
-        return client
+        return cast("EtcdClient", self.client)
 
     def ports_of_bare_hosts(self) -> dict[str, list[str]]:
         """Return the URLs to use for each endpoint that is a bare host."""
@@ -255,6 +232,8 @@ class Session:
         return HttpClusterClient(http, endpoints, identity)
 
     def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
+        from raftctl.client.etcd.connecting import connect  # noqa: PLC0415 (the client that wraps grpc)
+
         row = COMMANDS[self.command]
         if row.etcd is None or row.instead:
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
@@ -395,67 +374,6 @@ def _of_engine(client: ClusterClient) -> HttpClusterClient:
     if not isinstance(client, HttpClusterClient):
         raise CtlError("not_supported", "etcd does not support this request", hint=Command("", engine="etcd", help=True))
     return client
-
-
-class Invocation:
-    """One run of the program: the options before the command, then the session of the command."""
-
-    def __init__(
-        self, dispatch: Callable[[Invocation, Sequence[str]], int] | None = None, flags: Flags | None = None
-    ) -> None:
-        self.session = Session(flags or Flags())
-        self._dispatch = dispatch
-
-    def begin(self, flags: Flags) -> None:
-        """Add parsed options. Later options take precedence."""
-        self.session = Session(flags.over(self.session.flags))
-
-    def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
-        """Run the command that has the name `path` in the table of commands."""
-        self.session.settings.check()
-        self.session.dispatch = self._dispatch
-        self.session.timeout_meaning = timeout_meaning_of(function)
-        self.session.command = path.removeprefix("explain ").removeprefix("trigger ")
-        self.session.output.reports_change = COMMANDS[path].changes
-        if path.startswith("explain "):
-            self.session.only_explain()
-        signals.allow_interrupts()
-        session = self.session
-
-        def known(value: object) -> object:
-            if isinstance(value, list):
-                return list(map(known, value))
-            return session.node_id(value) if isinstance(value, TypedNode) else value
-
-        with warnings_to(session.output.warn):
-            _check_engine(session, [name for name, value in values.items() if value not in (None, False)])
-            function(session, **{name: known(value) for name, value in values.items()})
-            session.update_context()
-        signals.ignore_all()
-
-
-def _check_engine(session: Session, given: Sequence[str]) -> None:
-    """Refuse or report what the command's row reserves for the other engine. `given` are the options with a value.
-
-    The engine is looked up only if it matters, because some commands must work without a valid context. For
-    the same reason, a command that etcd lacks is refused only when it asks for a client.
-    """
-    row = COMMANDS[session.command]
-    etcd = row.etcd or Works()
-    if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
-        raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
-    for name in (name for name in given if name in etcd.lacks or name in etcd.adds):
-        on_etcd = session.settings.engine is Engine.ETCD
-        if (option := unsupported_options(session.command, on_etcd=on_etcd).get(name)) is None:
-            continue
-        message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
-        if option.code is not None:
-            error = CtlError(option.code, message, hint=option.hint)
-            if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
-                following = Advice(*error.hint.commands[:1]) or None
-                error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
-            raise error
-        session.output.warn(message, option.hint)
 
 
 def no_answer_error(observed: Observation) -> CtlError:

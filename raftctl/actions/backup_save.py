@@ -6,7 +6,6 @@ back. If the node fails, another node is asked.
 
 from __future__ import annotations
 
-import datetime as dt
 import hashlib
 import io
 import secrets
@@ -17,16 +16,16 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, decode_record, encode_record
+from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, encode_record
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescription, read_description
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, damage_named
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_target import PartFile, Target, delete, described
+from raftctl.actions.last_backup import now, record_and_revision
 from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
-from raftctl.client.interface import find_key
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ExitCode, ignoring
@@ -539,7 +538,7 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
     why = ""
     for _ in range(_RECORD_TRIES):
         try:
-            known, revision = _recorded(session)
+            known, revision = record_and_revision(session)
             if known is not None and _is_later(known, revision or 0, mine):
                 session.output.note(
                     f"this backup was not recorded, because a newer one already is: entry {known.last_log_id.index}, {printable(known.path)}"
@@ -565,33 +564,3 @@ def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
     after the last entry of the backup that it describes.
     """
     return known.is_of(mine.cluster_id) and known.last_log_id > mine.last_log_id and known.last_log_id.index < revision
-
-
-def read_record(session: Session) -> BackupRecord | None:
-    """Return the record of the last backup. Without a quorum, return the copy that one node has.
-
-    Raises:
-        CtlError: The cluster does not answer, or refuses the read.
-    """
-    try:
-        return _recorded(session)[0]
-    except CtlError as error:
-        if not error.is_transient:
-            raise
-        return _recorded(session, "stale")[0]
-
-
-def _recorded(session: Session, consistency: str = "linearizable") -> tuple[BackupRecord | None, int | None]:
-    """Return the record and the revision of its key. A value that cannot be decoded counts as no
-    record.
-    """
-    if (found := find_key(session.client, RECORD_KEY, consistency)) is None:
-        return None, None
-    try:
-        return decode_record(found.value), found.revision
-    except ValueError:
-        return None, found.revision
-
-
-def now() -> dt.datetime:
-    return dt.datetime.now(dt.UTC)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-import importlib
+import pkgutil
 from collections.abc import Callable
 from typing import Annotated, Any, Final, cast
 
@@ -15,11 +15,10 @@ from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
+from raftctl.commands.invocation import Invocation
 from raftctl.commands.options import NODE_OPTION, argument, flags_only, with_session
-from raftctl.commands.version import version as print_version
 from raftctl.config.settings import Flags
 from raftctl.errors import usage
-from raftctl.session import Invocation
 
 TOPICS: Final = ("commands", "options", "exit-codes", "json", "cli")
 """The pages of `raftctl help` that describe no command."""
@@ -93,13 +92,17 @@ def _build(path: str) -> Any:
     """Import the command or group at `path`."""
     function = _help if path == "help" else None
     if COMMANDS[path].function:
-        module, _, name = COMMANDS[path].function.partition(".")
-        function = with_session(getattr(importlib.import_module(f"raftctl.commands.{module}"), name), path)
+        function = with_session(_function_of(path), path)
     if function is None or subcommands(path):
         return _group(path, function)
     app = _typer()
     app.command(path.rpartition(" ")[2], cls=Command, rich_help_panel=panel_of(path))(function)
     return typer.main.get_command(app)
+
+
+def _function_of(path: str) -> Any:
+    """Import the function of the command at `path`."""
+    return pkgutil.resolve_name(f"raftctl.commands.{COMMANDS[path].function.replace('.', ':')}")
 
 
 def _group(path: str, function: Callable[..., None] | None) -> LazyGroup:
@@ -125,7 +128,7 @@ def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None
     run: Invocation = typer_context.find_root().obj
     run.begin(flags)
     if version:
-        run.call("version", print_version, {})
+        run.call("version", _function_of("version"), {})
         raise typer.Exit
     if typer_context.invoked_subcommand is None:
         typer.echo(typer_context.get_help())

@@ -26,11 +26,11 @@ from raftctl.command_table import (
     unsupported_options,
     works_on_etcd,
 )
+from raftctl.commands.invocation import Invocation
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded
-from raftctl.session import Invocation
 
 _ETCD_OPTIONS: Final = frozenset({"--user", "--password-file"})
 

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Final, NoReturn
 
 import typer
@@ -18,10 +19,10 @@ from raftctl.cli.app import root
 from raftctl.cli.help import is_for_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.command_table import COMMANDS, PREFERRED, instead_on_etcd, subcommands
+from raftctl.commands.invocation import Invocation
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
-from raftctl.session import Invocation
 
 _NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
 _GUESS: Final = re.compile(r" (Did you mean|\(Possible options:).*")
@@ -48,12 +49,8 @@ def _run_line(arguments: Sequence[str]) -> int:
     signals.block_interrupts()
     if instruction := os.environ.get(completion.VARIABLE):
         return completion.complete(instruction)
-    with streams.guarded():
-        current = Invocation(_dispatch)
-        try:
-            return _run_reporting_errors(current, arguments)
-        finally:
-            current.session.close()
+    with streams.guarded(), closing(Invocation(_dispatch)) as current:
+        return _run_reporting_errors(current, arguments)
 
 
 def _run_reporting_errors(current: Invocation, arguments: Sequence[str]) -> int:

@@ -14,16 +14,16 @@ from raft_engine.common.paths import is_pipe
 from raftctl.actions import backup_save
 from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
-from raftctl.actions.backup_save import Recording, SavePlan, Saver, now, read_record
+from raftctl.actions.backup_save import Recording, SavePlan, Saver
 from raftctl.actions.backup_target import Target
 from raftctl.actions.digest_comparison import compare, view_of
-from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget
+from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget, verify_snapshot
 from raftctl.actions.etcd.snapshot import is_snapshot
+from raftctl.actions.last_backup import now, read_record
 from raftctl.actions.perform import approve
 from raftctl.advice import DIR, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
-from raftctl.commands.etcd import verify_snapshot
 from raftctl.commands.options import BackupArgument, argument, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of

@@ -15,7 +15,7 @@ from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials, why_exposed
 from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
-from raftctl.actions import backup_save
+from raftctl.actions import last_backup
 from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.node_reports import Reports
@@ -43,8 +43,8 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
+from raftctl.runbook.lock import current_run, visible_lock
 from raftctl.runbook.past_runs import open_runs
-from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
 from raftctl.text import counted, printable
 from raftctl.views import cluster
@@ -233,10 +233,10 @@ def _backup_problem(session: Session, observed: Observation) -> str:
     if observed.leader is None or observed.has_stalled_leader or not observed.quorum.reached:
         return ""  # without a leader and a quorum, no backup could be saved anyway
     try:
-        record = backup_save.read_record(session)
+        record = last_backup.read_record(session)
     except CtlError:
         return ""  # the token may only monitor, or other rules report the reason
-    max_age_s, now = session.settings.backup_max_age_s, backup_save.now()
+    max_age_s, now = session.settings.backup_max_age_s, last_backup.now()
     if max_age_s is None and (record is None or not dated_ahead(record, now)):
         return ""
     check = age_check(record, max_age_s, now, observed.leader.cluster_id)
@@ -282,7 +282,7 @@ def _unfinished(session: Session, observed: Observation) -> tuple[dict[str, Advi
     """Return how to end each open run, and the id of the latest one if it has left the nodes with mixed data."""
     if not (runs := open_runs(session, observed)):
         return {}, None
-    from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads every runbook)
+    from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads the runbooks)
 
     advice = {run.run_id: how_to_end(session, observed, run) for run in runs}
     return advice, runs[0].run_id if has_mixed_data(runs[0]) else None

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Annotated, BinaryIO, Final
+from typing import Annotated, Final
 
 import typer
 
 from raftctl.actions.action import Plan
 from raftctl.actions.etcd import space as etcd_space
-from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
+from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of
 from raftctl.actions.perform import approve, perform
-from raftctl.advice import FILE, Advice, Command
+from raftctl.advice import Advice, Command
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.commands.options import node_option
 from raftctl.deadline import timeout_means
-from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list, printable
@@ -87,17 +86,3 @@ def save_snapshot(
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])
     session.output.note(Advice("to restore all members from it", Command("backup restore", path)))
-
-
-def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:
-    """Do `backup verify` for a snapshot of etcd."""
-    if record:
-        raise CtlError(
-            "not_supported",
-            "a snapshot of etcd does not say when it was taken",
-            hint=Advice("to save and record one", Command("backup save", FILE)),
-        )
-    size, sha256 = verify(stream, name)
-    text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"
-    data = {"engine": "etcd", "size_bytes": size, "sha256": sha256, "recorded": False}
-    session.output.show("backup", data, [text], names=[sha256])

@@ -24,9 +24,9 @@ from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
 from raftctl.runbook.etcd.restart import EtcdRestart
+from raftctl.runbook.lock import current_run
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
-from raftctl.runbook.takeover import current_run
 from raftctl.session import Session
 
 _CATCH_UP_S: Final = 900.0

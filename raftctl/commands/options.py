@@ -18,12 +18,12 @@ import typer
 
 from raftctl.advice import Command, see
 from raftctl.command_table import subcommands
-from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
+from raftctl.commands.completers import complete_contexts, complete_nodes
+from raftctl.commands.invocation import Invocation, TypedNode
 from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Flags
 from raftctl.deadline import timeout_meaning_of
 from raftctl.errors import usage, without_passwords
-from raftctl.session import Invocation, TypedNode
 from raftctl.text import quoted
 
 GLOBAL_PANEL: Final = "Common options"
@@ -74,11 +74,6 @@ CertDirOption = Annotated[
     option("--dir DIR", "Certificate directory; default: ./certs, or the context's if -c is given or ./certs is missing."),
 ]
 RenewOption = Annotated[bool, option("--renew", "Overwrite the existing files.")]
-RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=complete_runs)]
-RunOrFileArgument = Annotated[
-    str, argument("RUN|FILE", "Run id, or a journal file from another machine.", autocompletion=complete_runs)
-]
-
 
 _COMMON_OPTIONS: Final = (
     option("--context -c NAME", "Context to use; default: the current one.", autocompletion=complete_contexts),

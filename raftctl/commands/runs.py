@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from raftctl.advice import Labelled
-from raftctl.commands.options import RunArgument, RunOrFileArgument, option
+from raftctl.commands.options import argument, option
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -25,7 +25,17 @@ from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.runbook import runner
-from raftctl.runbook.journal import RESUMABLE, Record, RunFile, find_run, import_journal, read_copy, read_runs, write_durably
+from raftctl.runbook.journal import (
+    RESUMABLE,
+    Record,
+    RunFile,
+    find_run,
+    import_journal,
+    read_copy,
+    read_runs,
+    runs_path,
+    write_durably,
+)
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.receipt import check_receipt
 from raftctl.runbook.registry import runbook_of
@@ -35,6 +45,19 @@ from raftctl.text import printable
 _SETTLE_S: Final = 60.0
 """The longest time that a step itself waits for a leader."""
 _COLUMNS: Final = ("run", "command", "cluster", "node", "began")
+
+
+def complete_runs(incomplete: str) -> list[str]:
+    """Return ids of journalled runs."""
+    folder = runs_path()
+    names = [path.stem for path in folder.glob("*.jsonl")] if folder.is_dir() else []
+    return sorted((name for name in names if name.startswith(incomplete)), reverse=True)
+
+
+RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=complete_runs)]
+RunOrFileArgument = Annotated[
+    str, argument("RUN|FILE", "Run id, or a journal file from another machine.", autocompletion=complete_runs)
+]
 
 
 def list_runs(session: Session) -> None:

@@ -8,22 +8,21 @@ import time
 from typing import Annotated
 
 import msgspec
-import typer
 
-from raftctl.actions.backup_save import now, read_record
+from raftctl.actions.last_backup import now, read_record
 from raftctl.checks.backup_rules import age_check
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health, health_of
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
-from raftctl.commands.options import AllContextsOption
+from raftctl.commands.options import AllContextsOption, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Table
 from raftctl.runbook.journal import naming_unfinished
+from raftctl.runbook.lock import current_run
 from raftctl.runbook.past_runs import open_run, open_runs
-from raftctl.runbook.takeover import current_run
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
 
@@ -32,10 +31,8 @@ _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 
 def status(
     session: Session,
-    watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Repeat until interrupted, or until --timeout expires.")
-    ] = False,
-    interval: Annotated[str, typer.Option("--interval", metavar="TIME", help="Time between polls with --watch.")] = "1s",
+    watch: Annotated[bool, option("--watch -w", "Repeat until interrupted, or until --timeout expires.")] = False,
+    interval: Annotated[str, option("--interval TIME", "Time between polls with --watch.")] = "1s",
     all_contexts: AllContextsOption = False,
 ) -> None:
     """Show every node, its log position and its problems."""
@@ -114,7 +111,7 @@ def nodes(session: Session) -> None:
 
 def health(
     session: Session,
-    wait: Annotated[bool, typer.Option("--wait", help="Poll until the cluster is healthy.")] = False,
+    wait: Annotated[bool, option("--wait", "Poll until the cluster is healthy.")] = False,
     all_contexts: AllContextsOption = False,
 ) -> None:
     """Check the health of the cluster.

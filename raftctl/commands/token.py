@@ -11,6 +11,8 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
+import typer
+
 from raft_engine.common.certificates import utc
 from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
 from raftctl.actions.action import Plan
@@ -18,13 +20,14 @@ from raftctl.actions.perform import approve
 from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.findings import finding
 from raftctl.cluster.models import NodeSettings
-from raftctl.commands.completers import complete_roles, complete_tokens
+from raftctl.commands.completers import typed_option
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
 from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_text
+from raftctl.config.settings import Flags, Settings
 from raftctl.credentials.certificate_folder import certificates_in
-from raftctl.credentials.folder_choice import cluster_of
+from raftctl.credentials.folder_choice import choose_folder, cluster_of
 from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.secret_files import NewFile
 from raftctl.credentials.tokens import TOKENS_FILE, digest_of, has_admin, has_id, new_token, owner_name
@@ -35,6 +38,21 @@ from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
 from raftctl.text import counted, listed, printable
+
+
+def complete_roles(incomplete: str) -> list[str]:
+    """Return roles of a token."""
+    return [role for role in ROLES if role.startswith(incomplete)]
+
+
+def complete_tokens(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the names in the tokens file, or its ids if no name fits."""
+    try:
+        clients = choose_folder(Settings(Flags(context=typed_option(ctx, "context"))), ctx.params.get("directory")).tokens()
+    except CtlError:
+        return []
+    names = {line.name for line in clients if line.name.startswith(incomplete)}
+    return sorted(names or {line.id for line in clients if line.id.startswith(incomplete)})
 
 
 @timeout_means(None)

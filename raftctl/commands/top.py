@@ -16,8 +16,8 @@ from raftctl.commands.options import option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
+from raftctl.runbook.lock import current_run
 from raftctl.runbook.past_runs import open_run
-from raftctl.runbook.takeover import current_run
 from raftctl.session import Session, no_answer_error
 from raftctl.views.cluster import run_lines
 from raftctl.views.dashboard import Screen, lines, plain_line

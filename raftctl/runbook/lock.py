@@ -25,18 +25,21 @@ import statistics
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
-from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, Stage, decode_holder
+from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, RunSummary, Stage, decode_holder
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.runs import command_of
 from raftctl.client.interface import ClusterClient, find_key
 from raftctl.client.unconfirmed_changes import operator
+from raftctl.cluster.models import index_of
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ignoring
 from raftctl.runbook.journal import RESUMABLE, either, find_run, has_journal, is_running, now_text
+from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 
 _RENEW_AFTER_S: Final = TTL_S / 4
@@ -377,3 +380,27 @@ class NoLock(ClusterLock):
     def _put(self, *_arguments: object) -> bool:
         self._revision = 0
         return True
+
+
+def current_run(session: Session, observed: Observation) -> RunSummary | None:
+    """Return the run that is in progress or has stopped. Return None if there is no such run, or if no node can tell."""
+    if observed.is_etcd:
+        held = visible_lock(session, observed)
+        run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
+    else:
+        informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
+        latest = max(informed, key=lambda status: index_of(status.applied), default=None)
+        run = latest.run if latest is not None else None
+    return None if run is None or is_over(run.id) else run
+
+
+def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
+    """Return the lock; None if it is free, or cannot be read. The lock is read once for each poll."""
+    if observed.is_etcd and not observed.quorum.reached:
+        return None
+    try:
+        if session.seen_lock[0] is not observed:
+            session.seen_lock = observed, read_lock(session.client, stale=not observed.quorum.reached)
+        return cast("HeldLock | None", session.seen_lock[1])
+    except CtlError:
+        return None  # rules report a cluster that cannot answer

@@ -2,31 +2,17 @@
 
 from __future__ import annotations
 
+import pkgutil
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from raftctl.errors import CtlError
-from raftctl.runbook.apply.planning import ApplyParams
-from raftctl.runbook.apply.runbook import Apply
-from raftctl.runbook.builtin.drain import Drain, DrainParams
-from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
-from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
-from raftctl.runbook.builtin.rolling_reboot import RollingReboot
-from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart
-from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
-from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-from raftctl.runbook.etcd.restart import EtcdRestart
-from raftctl.runbook.etcd.restore import EtcdRestore
-from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import RunBegun
-from raftctl.runbook.toml.runbook import FileParams, FileRunbook
-
-P = TypeVar("P")
 
 
 def _rejoin(params: Mapping[str, Any]) -> Runbook:
@@ -34,23 +20,29 @@ def _rejoin(params: Mapping[str, Any]) -> Runbook:
     return RejoinBlank(typed) if typed.blank else Rejoin(typed)
 
 
-def _of(runbook: Callable[[P], Runbook], kind: type[P]) -> Callable[[Mapping[str, Any]], Runbook]:
-    return lambda params: runbook(msgspec.convert(params, kind, strict=False))
+def _of(runbook: str, kind: str) -> Callable[[Mapping[str, Any]], Runbook]:
+    """Return the factory of a runbook, given the names of its class and of the class of its parameters."""
+    return lambda params: _load(runbook)(msgspec.convert(params, _load(kind), strict=False))
+
+
+def _load(name: str) -> Any:
+    """Import a class only when a journal names it, so that one runbook does not load all others and their libraries."""
+    return pkgutil.resolve_name(f"raftctl.runbook.{name}")
 
 
 RUNBOOKS: Final[Mapping[str, Callable[[Mapping[str, Any]], Runbook]]] = {
     "rejoin-node": _rejoin,
-    "replace-node": _of(ReplaceNode, ReplaceParams),
-    "etcd-rejoin-node": _of(EtcdRejoin, EtcdRejoinParams),
-    "etcd-replace-node": _of(EtcdReplace, EtcdReplaceParams),
-    "etcd-rolling-restart": _of(EtcdRestart, RestartParams),
-    "etcd-restore": _of(EtcdRestore, EtcdRestoreParams),
-    "rolling-restart": _of(RollingRestart, RestartParams),
-    "rolling-reboot": _of(RollingReboot, RestartParams),
-    "cluster-apply": _of(Apply, ApplyParams),
-    "drain": _of(Drain, DrainParams),
-    "recover-finish": _of(FinishRecovery, GrowParams),
-    "runbook": _of(FileRunbook, FileParams),
+    "replace-node": _of("builtin.replace_node:ReplaceNode", "builtin.replace_node:ReplaceParams"),
+    "etcd-rejoin-node": _of("etcd.rejoin:EtcdRejoin", "etcd.rejoin:EtcdRejoinParams"),
+    "etcd-replace-node": _of("etcd.replace:EtcdReplace", "etcd.replace:EtcdReplaceParams"),
+    "etcd-rolling-restart": _of("etcd.restart:EtcdRestart", "builtin.rolling_restart:RestartParams"),
+    "etcd-restore": _of("etcd.restore:EtcdRestore", "etcd.restore_plan:EtcdRestoreParams"),
+    "rolling-restart": _of("builtin.rolling_restart:RollingRestart", "builtin.rolling_restart:RestartParams"),
+    "rolling-reboot": _of("builtin.rolling_reboot:RollingReboot", "builtin.rolling_restart:RestartParams"),
+    "cluster-apply": _of("apply.runbook:Apply", "apply.planning:ApplyParams"),
+    "drain": _of("builtin.drain:Drain", "builtin.drain:DrainParams"),
+    "recover-finish": _of("builtin.recover_finish:FinishRecovery", "builtin.recover_finish:GrowParams"),
+    "runbook": _of("toml.runbook:FileRunbook", "toml.runbook:FileParams"),
 }
 
 

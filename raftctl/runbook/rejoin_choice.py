@@ -37,10 +37,10 @@ from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_up
 from raftctl.runbook.drivers.selection import driver_of
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.journal import RunFile, has_journal
+from raftctl.runbook.lock import visible_lock
 from raftctl.runbook.past_runs import not_taken_over
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.steps.source_check import SOURCE_AGREES
-from raftctl.runbook.takeover import visible_lock
 from raftctl.session import Session
 from raftctl.text import printable
 

@@ -31,9 +31,9 @@ from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
@@ -48,7 +48,7 @@ from raftctl.runbook.journal import (
     restated,
     unfinished_runs,
 )
-from raftctl.runbook.lock import ClusterLock, NoLock, release_finished
+from raftctl.runbook.lock import ClusterLock, NoLock, current_run, release_finished, visible_lock
 from raftctl.runbook.outcome import fields_of_result, reporting
 from raftctl.runbook.past_runs import PastRun, not_taken_over, open_runs, successor_of, visible_past_runs, why_too_soon
 from raftctl.runbook.plans import announce_plan, rest_of, sentences, show_plan, steps_left
@@ -56,7 +56,7 @@ from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, wri
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps.goal import LEADER_CHANGED
-from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run, visible_lock
+from raftctl.runbook.takeover import Planned, Takeover, plan_run
 from raftctl.session import Session
 from raftctl.text import by_count, listed, printable
 
@@ -343,7 +343,7 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
         last = planned
         failed = {item.rule for item in last.plan.findings if item.verdict.refuses}
         # If no node of raft_engine has answered, the poll has already waited for the full timeout.
-        with_full_timeout |= not observed.statuses and not isinstance(session.client, EtcdClient)
+        with_full_timeout |= not observed.statuses and session.settings.engine is not Engine.ETCD
         is_unsure = not with_full_timeout and any(node.status is None for node in observed.nodes)
         if not failed or session.deadline.is_over or (session.flags.dry_run and not is_unsure):
             return last
@@ -411,7 +411,7 @@ def _began(run: Run, planned: Planned) -> RunBegun:
         context=session.settings.context_name,
         endpoints=list(session.settings.endpoints),
         members=[node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
-        addresses=addresses_in(session.seen) if session.seen and not isinstance(session.client, EtcdClient) else {},
+        addresses=addresses_in(session.seen) if session.seen and session.settings.engine is not Engine.ETCD else {},
         node=plan.node,
         tier=plan.tier.value,
         reason=session.flags.reason,
@@ -686,8 +686,8 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
     if by_name and session.settings.context_name == file.began.cluster:
         session.check_name(file.began.cluster)
         return Observation(nodes=())
-    if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
-        session.client.identity.resume(file.began.cluster_id, file.began.members)
+    if session.settings.engine is Engine.ETCD:  # the run may have stopped the only endpoint
+        session.etcd.identity.resume(file.began.cluster_id, file.began.members)
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = file.began.cluster

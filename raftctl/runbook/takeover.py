@@ -1,4 +1,4 @@
-"""Finishes a run whose journal is gone, and shows the run that the cluster knows of.
+"""Finishes a run whose journal is gone.
 
 The problem: a CI runner dies in the middle of a rejoin, and its journal dies with it. The node is
 left stopped, and the job is retried on another machine.
@@ -20,24 +20,22 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Sequence
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.run_record import RunProgress, RunSummary, Stage
+from raft_engine.common.run_record import RunProgress, Stage
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, Verdict, finding, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
-from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError, ignoring
+from raftctl.errors import ignoring
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, has_journal
-from raftctl.runbook.lock import HeldLock, is_over, read_lock
+from raftctl.runbook.lock import HeldLock, visible_lock
 from raftctl.runbook.plans import sentences, steps_left
 from raftctl.runbook.state import State, shared, state_of
 from raftctl.session import Session
@@ -47,30 +45,6 @@ _OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
 """The errors that planning raises for a member that a run has removed, or has added but not started."""
 _TAKEN_OVER_MAX: Final = 10
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
-
-
-def current_run(session: Session, observed: Observation) -> RunSummary | None:
-    """Return the run that is in progress or has stopped. Return None if there is no such run, or if no node can tell."""
-    if observed.is_etcd:
-        held = visible_lock(session, observed)
-        run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
-    else:
-        informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
-        latest = max(informed, key=lambda status: index_of(status.applied), default=None)
-        run = latest.run if latest is not None else None
-    return None if run is None or is_over(run.id) else run
-
-
-def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
-    """Return the lock; None if it is free, or cannot be read. The lock is read once for each poll."""
-    if observed.is_etcd and not observed.quorum.reached:
-        return None
-    try:
-        if session.seen_lock[0] is not observed:
-            session.seen_lock = observed, read_lock(session.client, stale=not observed.quorum.reached)
-        return cast("HeldLock | None", session.seen_lock[1])
-    except CtlError:
-        return None  # rules report a cluster that cannot answer
 
 
 class Takeover(msgspec.Struct, frozen=True):

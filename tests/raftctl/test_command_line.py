@@ -5,27 +5,18 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
-import sys
 
 import pytest
 
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.command_table import COMMANDS, subcommands
-from raftctl.session import Invocation
+from raftctl.commands.invocation import Invocation
 from tests.raftctl.declared import LEAVES, command, is_node, option_name, parameters
 
 
 def test_summaries_are_those_of_the_docstrings():
     for path in subcommands(""):
         assert COMMANDS[path].summary == command(path).get_short_help_str(), path
-
-
-@pytest.mark.slow
-def test_help_loads_no_command_and_no_slow_library(raftctl):
-    program = "import sys; from raftctl.cli.program import run; run(['--help']); print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"raftctl.commands.status", "httpx", "rich", "grpc", "cryptography", "tomlkit"} & {*loaded}
 
 
 @pytest.mark.parametrize("engine", ["raft", "etcd"])

@@ -9,8 +9,9 @@ import pytest
 
 from raftctl.advice import Command
 from raftctl.command_table import COMMANDS, Listed, repeated_options, works_on_etcd
+from raftctl.commands.invocation import Invocation
 from raftctl.config.settings import Flags
-from raftctl.session import Invocation, Session
+from raftctl.session import Session
 from tests.raftctl.declared import LEAVES, command, is_flag, is_node, option_name, parameters
 from tests.raftctl.wrong_values import line_of
 

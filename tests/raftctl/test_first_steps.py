@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftctl.commands.invocation import Invocation
 from raftctl.deadline import Deadline
 from raftctl.local_cluster import Sandbox
-from raftctl.session import Invocation
 from tests.raftctl.fake_cluster import REFUSED
 
 

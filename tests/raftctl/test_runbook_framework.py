@@ -232,7 +232,7 @@ def test_a_lock_of_another_run_is_a_refusal_with_its_holder_and_can_be_overridde
 
 
 def test_a_lock_taken_by_another_run_after_the_plan_ends_the_run_before_any_change(toy, cluster, monkeypatch):
-    monkeypatch.setattr(takeover, "read_lock", lambda client, stale: lock.ClusterLock(client, "other", "x").take())
+    monkeypatch.setattr(takeover, "visible_lock", lambda session, _: lock.ClusterLock(session.client, "other", "x").take())
     error = ended(start)
     assert (6, "locked") == (error.exit_code, the_run().outcome)
     assert [] == toy.calls

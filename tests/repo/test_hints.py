@@ -17,8 +17,8 @@ from raftctl.advice import Command, EngineCommand
 from raftctl.cli.app import whole_tree
 from raftctl.cluster.node_hints import Hinted
 from raftctl.command_table import COMMANDS, PREFERRED
+from raftctl.commands.invocation import Invocation
 from raftctl.errors import CtlError
-from raftctl.session import Invocation
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = whole_tree()

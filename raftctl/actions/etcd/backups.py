@@ -1,4 +1,4 @@
-"""`backup save` on etcd: snapshots in a directory, with the retention and record of every backup.
+"""Backups of etcd: snapshots in a directory, with the retention and record of every backup.
 
 A snapshot has no description, so its file name carries the cluster, the time and the revision. The revision
 takes the place of a log id. The revision decreases when etcd is restored without raftctl, so a backup is
@@ -12,19 +12,23 @@ import datetime as dt
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, cast
+from typing import BinaryIO, Final, cast
 
 import msgspec
 
 from raft_engine.storage.backup_format import BackupDescription, file_stem
 from raftctl.actions.backup_file import Summary
 from raftctl.actions.backup_retention import Retention, Stored
-from raftctl.actions.backup_save import Recording, Saved, SavePlan, Saver, now, record
+from raftctl.actions.backup_save import Recording, Saved, SavePlan, Saver, record
 from raftctl.actions.backup_target import Target
 from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
+from raftctl.actions.last_backup import now
+from raftctl.advice import FILE, Advice, Command
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output import streams
+from raftctl.session import Session
+from raftctl.text import human_bytes, printable
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _NAME: Final = r"-(?P<id>[0-9a-f]{1,16})-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d{1,19})(?P<stale>-stale)?\.db"
@@ -108,3 +112,17 @@ def _description(
     unused = {"incarnation": "", "membership": {}, "state_machine": "etcd", "program": "etcd"}
     log_id = {"term": 0, "node_id": 0, "index": revision}
     return msgspec.convert({**fields, **unused, "last_log_id": log_id}, BackupDescription)
+
+
+def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:
+    """Do `backup verify` for a snapshot of etcd."""
+    if record:
+        raise CtlError(
+            "not_supported",
+            "a snapshot of etcd does not say when it was taken",
+            hint=Advice("to save and record one", Command("backup save", FILE)),
+        )
+    size, sha256 = verify(stream, name)
+    text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"
+    data = {"engine": "etcd", "size_bytes": size, "sha256": sha256, "recorded": False}
+    session.output.show("backup", data, [text], names=[sha256])

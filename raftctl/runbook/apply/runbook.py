@@ -33,10 +33,10 @@ from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of,
 from raftctl.runbook.apply.evidence import outdated_settings, why_not_applied
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.lock import current_run
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
 from raftctl.runbook.steps.node_outage import wait_until_healthy
-from raftctl.runbook.takeover import current_run
 from raftctl.session import Session
 from raftctl.text import node_list
 

@@ -1,0 +1,115 @@
+"""One run of the program, from the options before the command to the call of the command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+from raftctl import signals
+from raftctl.advice import Advice, Command
+from raftctl.command_table import COMMANDS, Needs, Works, unsupported_options
+from raftctl.config.settings import Engine, Flags
+from raftctl.config.warning import warnings_to
+from raftctl.deadline import timeout_meaning_of
+from raftctl.errors import CtlError, ExitCode
+
+if TYPE_CHECKING:
+    from raftctl.session import Session
+
+
+class TypedNode(str):
+    """A node as it was typed. The parser does not convert it, because only the session knows
+    whether the cluster is etcd, whose members have names.
+    """
+
+    __slots__ = ()
+
+
+class Invocation:
+    """The options that were parsed so far, and their session.
+
+    Args:
+        dispatch: Parses a command line and calls its command.
+    """
+
+    def __init__(
+        self, dispatch: Callable[[Invocation, Sequence[str]], int] | None = None, flags: Flags | None = None
+    ) -> None:
+        self._dispatch = dispatch
+        self._flags = flags or Flags()
+        self._session: Session | None = None
+
+    @property
+    def session(self) -> Session:
+        """The session of the command. Help and most completions need none, and so load no client and no rules."""
+        from raftctl.session import Session  # noqa: PLC0415
+
+        self._session = self._session or Session(self._flags)
+        return self._session
+
+    def begin(self, flags: Flags) -> None:
+        """Add parsed options. Later options take precedence."""
+        self._flags, self._session = flags.over(self._flags), None
+
+    def close(self) -> None:
+        if self._session is not None:
+            self._session.close()
+
+    def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
+        """Run another command as if it had been typed after `flags`. Return that command's session and error."""
+        assert self._dispatch is not None, "only a command runs another one"
+        with closing(Invocation(self._dispatch, flags)) as nested, signals.restored():
+            try:
+                code = self._dispatch(nested, command.argv[1:])
+            except CtlError as error:
+                return nested.session, error
+            nested.session.exit_code = ExitCode(code)
+            return nested.session, None
+
+    def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
+        """Run the command that has the name `path` in the table of commands."""
+        session = self.session
+        session.settings.check()
+        session.run_nested = self.run_nested
+        session.timeout_meaning = timeout_meaning_of(function)
+        session.command = path.removeprefix("explain ").removeprefix("trigger ")
+        session.output.reports_change = COMMANDS[path].changes
+        if path.startswith("explain "):
+            session.only_explain()
+        signals.allow_interrupts()
+
+        def known(value: object) -> object:
+            if isinstance(value, list):
+                return list(map(known, value))
+            return session.node_id(value) if isinstance(value, TypedNode) else value
+
+        with warnings_to(session.output.warn):
+            _check_engine(session, [name for name, value in values.items() if value not in (None, False)])
+            function(session, **{name: known(value) for name, value in values.items()})
+            session.update_context()
+        signals.ignore_all()
+
+
+def _check_engine(session: Session, given: Sequence[str]) -> None:
+    """Refuse or report what the command's row reserves for the other engine. `given` are the options with a value.
+
+    The engine is looked up only if it matters, because some commands must work without a valid context. For
+    the same reason, a command that etcd lacks is refused only when it asks for a client.
+    """
+    row = COMMANDS[session.command]
+    etcd = row.etcd or Works()
+    if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
+        raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
+    for name in (name for name in given if name in etcd.lacks or name in etcd.adds):
+        on_etcd = session.settings.engine is Engine.ETCD
+        if (option := unsupported_options(session.command, on_etcd=on_etcd).get(name)) is None:
+            continue
+        message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
+        if option.code is not None:
+            error = CtlError(option.code, message, hint=option.hint)
+            if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
+                following = Advice(*error.hint.commands[:1]) or None
+                error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
+            raise error
+        session.output.warn(message, option.hint)
