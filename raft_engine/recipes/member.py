@@ -30,6 +30,8 @@ from raft_engine.service.state_machine import LARGE_BYTES, InThread
 from raft_engine.types.reply import Reply
 
 WATCH_MAX_S: Final = 60.0
+_TIMED: Final = frozenset({"_lock_turn", "_queue_next"})
+"""The queries that wait for a lease to expire on this node's clock."""
 T = TypeVar("T")
 
 
@@ -61,15 +63,15 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
 
     await machine.raft_announcer.until_ready(raft, timeout_s)
     try:
-        return await _decoding(data, entry)
+        return await decoding(data, entry)
     except PlainOnly:
         raise
     except NotYetSupported:  # this node may not have applied the latest announcements
         await raft.read(lambda _: None, timeout_s=timeout_s)
-        return await _decoding(data, entry)
+        return await decoding(data, entry)
 
 
-async def _decoding(data: bytes, work: Callable[[], T]) -> T:
+async def decoding(data: bytes, work: Callable[[], T]) -> T:
     """Return the result of work that decodes `data`. Large data is decoded in a thread, so that
     heartbeats continue.
     """
@@ -77,9 +79,7 @@ async def _decoding(data: bytes, work: Callable[[], T]) -> T:
 
 
 async def _finished(request: Request, outcome: Reply | Failure) -> Any:
-    return await _decoding(
-        outcome.value if isinstance(outcome, Reply) else b"", lambda: request.finish(outcome, is_own=True)
-    )
+    return await decoding(outcome.value if isinstance(outcome, Reply) else b"", lambda: request.finish(outcome, is_own=True))
 
 
 def _may_take_long(machine: Machine, data: bytes) -> bool:
@@ -109,12 +109,26 @@ async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: 
 async def _watch(
     machine: Machine, raft: ServiceRaft, data: bytes, unless: bytes | None, wait_s: float, timeout_s: float = 10
 ) -> Reply:
-    reply = as_reply(await _outcome(machine, raft, data, timeout_s))
-    if reply.value != unless or wait_s <= 0:
-        return reply
-    changed = await raft.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S), _may_take_long(machine, data))
+    """Run a query. While its result is `unless`, hold the reply back for up to `wait_s`."""
+    if unless is None or wait_s <= 0 or decoded(data).name in _TIMED:
+        reply, queries = as_reply(await _outcome(machine, raft, data, timeout_s)), raft.queries
+        if unless is None or wait_s <= 0 or reply.value != unless:
+            return reply
+    else:  # the result may be known, or the query may have to pause
+        await raft.forwarder.until_readable(timeout_s)
+        queries = raft.value_queries
+    may_take_long = _may_take_long(machine, data) and not machine.raft_codec.state.keeps_plain_calls
+    reply = await queries.changed(data, unless, min(wait_s, WATCH_MAX_S), may_take_long)
     check_in_service(outline_of(raft))
-    return changed or reply
+    return reply
+
+
+async def _any_form(request: Request, ask: Callable[[bytes], Coroutine[Any, Any, T]]) -> T:
+    """Ask a query in the exact form, or in the plain form if the cluster needs that."""
+    try:
+        return await ask(request.data)
+    except PlainOnly:
+        return await ask(request.plain())
 
 
 class MemberClient:
@@ -133,7 +147,9 @@ class MemberClient:
         return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        return self.handle.run(lambda raft: _watch(self._machine, raft, request.data, unless, wait_s))
+        return self.handle.run(
+            lambda raft: _any_form(request, lambda data: _watch(self._machine, raft, data, unless, wait_s))
+        )
 
     def call(self, request: Request) -> Any:
         async def call(raft: ServiceRaft) -> Any:
@@ -172,11 +188,7 @@ class MemberClient:
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:
-            try:
-                outcome = await _outcome(self._machine, raft, request.data)
-            except PlainOnly:
-                outcome = await _outcome(self._machine, raft, request.plain())
-            return await _finished(request, outcome)
+            return await _finished(request, await _any_form(request, lambda data: _outcome(self._machine, raft, data)))
 
         return self.handle.run(read)
 

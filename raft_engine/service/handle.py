@@ -72,6 +72,8 @@ class ServiceRaft(Raft):
         self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
         self.queries: QueryWatch
+        self.value_queries: QueryWatch
+        """The queries of `watch`. Their pauses must not delay the waiters for locks and queues in `queries`."""
         self._ending: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
@@ -117,7 +117,8 @@ class ApplicationHost(Host):
     def _new_handle(self, first: Raft) -> ServiceRaft:
         node = self.node
         handle = ServiceRaft(first, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
-        handle.queries = QueryWatch(handle, lambda function: handle.look(function), self._results)  # noqa: PLW0108 (each engine has its own)
+        watch = functools.partial(QueryWatch, handle, lambda: cast("ServiceMachine", self._machine), self._results)
+        handle.queries, handle.value_queries = watch(is_timed=True), watch(is_timed=False)
         handle.forwarder = Forwarder(
             handle,
             lambda: (node.cluster, node.cluster_id),
@@ -162,6 +163,7 @@ class ApplicationHost(Host):
         if self._announcing is not None:
             self._announcing.cancel()
         if self._handle is not None:
+            self._handle.forwarder.is_closed = lambda: True  # a renewed long poll must not wait for another engine
             self._handle.forwarder.close()
 
     async def close(self) -> None:

@@ -35,14 +35,14 @@ class LocalResults:
         self.are_wanted = False
 
     def watch(self) -> asyncio.Event:
-        """Return an event that is set when further entries are applied, unless `unwatch` is called
-        first.
-        """
+        """Return an event that is set when further entries are applied, or earlier."""
         self._is_watched = self.are_wanted = True
         return self._changed
 
     def unwatch(self) -> None:
+        """Stop reporting entries. The event is set, so that another watcher calls `watch` again."""
         self._is_watched, self.are_wanted = False, bool(self._open)
+        self.wake()
 
     def begin(self, applied: int) -> int:
         """Register a write. Return its number."""
@@ -83,5 +83,8 @@ class LocalResults:
         if self._open:
             self._by_index.update(known)
         self._skipped_to = max(self._skipped_to, skipped_to)
+        self.wake()
+
+    def wake(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()

@@ -3,107 +3,158 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
-from raft_engine.common.tasks import wait_set
+from raft_engine.common.tasks import settle, wait_set
 from raft_engine.errors import RaftError
 from raft_engine.service.local_results import LocalResults
-from raft_engine.service.state_machine import InThread
+from raft_engine.service.state_machine import InThread, ServiceMachine
 from raft_engine.types.ids import NodeId
-from raft_engine.types.metrics import ServerState
+from raft_engine.types.metrics import RaftMetrics, ServerState
 from raft_engine.types.reply import Reply
 
 CHECK_S: Final = 0.25
-"""How often the queries run while no entry is applied. The results of some queries depend on the time."""
+"""How often the leader is checked, and timed queries run, while no entry is applied."""
 BUSY_PAUSE: Final = 10
-"""The pause after running all queries is this multiple of the time that they took, so they use
-about a tenth of a busy node's time.
+"""The pause after a query is this multiple of the time that it took, so the queries use about a
+tenth of a busy node's time.
 """
 IDLE_PAUSE: Final = 200
 """The multiple that replaces `BUSY_PAUSE` while no entry is applied."""
 PAUSE_MIN_S: Final = 0.002
+"""The further pause after each pass over the queries, and after each change of threads."""
 PAUSE_MAX_S: Final = 2.0
 CREDIT_S: Final = 0.02
-"""How much of its pauses the watch skips after a quiet time, and after a run that has answered a
+"""How much of its pauses the watch skips after a quiet time, and after a timed query has answered a
 caller. So cheap queries follow each entry at once while a lock passes from holder to holder.
 """
-
-Read = Callable[[Callable[[Any], Any]], Awaitable[Any]]
+RUNS_MAX: Final = 65_536
 
 
 class _Waiting(NamedTuple):
-    data: bytes
     unless: bytes
     leader: NodeId | None
+    applied: int
     may_take_long: bool
 
 
 class QueryWatch:
-    """Runs all waiting queries of a node in one task. Used on the engine's event loop."""
+    """Runs waiting queries in one task, each once for all its callers. Used on the engine's event loop."""
 
-    def __init__(self, raft: Raft, look: Read, results: LocalResults) -> None:
+    def __init__(self, raft: Raft, machine: Callable[[], ServiceMachine], results: LocalResults, *, is_timed: bool) -> None:
         """Create the watch.
 
         Args:
-            look: Calls a function with the state machine, without asking a quorum.
+            machine: Returns the state machine of the current engine.
+            is_timed: Whether results also change with the time, and not only with entries.
         """
         self._raft = raft
-        self._look = look
+        self._machine = machine
         self._results = results
-        self._waiting: dict[asyncio.Future[Reply | None], _Waiting] = {}
+        self._is_timed = is_timed
+        self._waiting: dict[bytes, dict[asyncio.Future[Reply | RaftError], _Waiting]] = {}
+        self._runs: dict[int, tuple[int, int]] = {}
+        """By the hash of a query: the applied index at its latest run, and the hash of the result. Like
+        the pause, this outlasts a long poll, so that a renewed poll causes no run.
+        """
+        self._pause_until = 0.0
+        self._running: bytes | None = None
         self._task: asyncio.Task[None] | None = None
 
-    async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply | None:
+    async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply:
         """Return the reply to a query once its result differs from `unless`. Call this after a
         linearizable read.
 
         Returns:
-            None after the timeout, or if this node has lost its leader and so may miss changes.
+            A reply with `unless` after the timeout, or if this node has lost its leader and so may
+            miss changes.
+
+        Raises:
+            RaftError: This node cannot run the query.
         """
-        changed: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
-        self._waiting[changed] = _Waiting(data, unless, self._raft.metrics().leader, may_take_long)
+        changed: asyncio.Future[Reply | RaftError] = asyncio.get_running_loop().create_future()
+        callers = self._waiting.setdefault(data, {})
+        callers[changed] = _Waiting(unless, self._leader(), self._applied(), may_take_long)
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="raft-queries")
+        elif not (self._is_timed or self._is_current(data, unless)):
+            self._results.wake()
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    return await changed
-            return None
+            await asyncio.wait([changed], timeout=wait_s)
+            while self._running == data and not (changed.done() or self._is_timed):  # a run may outlast any poll
+                await asyncio.wait([changed], timeout=CHECK_S)
         finally:
-            del self._waiting[changed]
+            del callers[changed]
+            if not callers:
+                del self._waiting[data]
             if not self._waiting and self._task is not None:
                 self._task.cancel()
-                self._task = None
+                self._task = self._running = None
                 self._results.unwatch()
+        reply = changed.result() if changed.done() else Reply(unless)
+        if isinstance(reply, RaftError):
+            raise reply
+        return reply
+
+    def _applied(self) -> int:
+        return self._machine().inner_applied.index
+
+    def _leader(self) -> NodeId | None:
+        seen = outline_of(self._raft)
+        return None if isinstance(seen, RaftMetrics) and seen.state is ServerState.SHUTDOWN else seen.leader
+
+    def _is_current(self, data: bytes, result: bytes) -> bool:
+        return not self._is_timed and self._runs.get(hash(data)) == (self._applied(), hash(result))
+
+    def _pause(self, seconds: float) -> None:
+        self._pause_until = max(self._pause_until, time.monotonic() - CREDIT_S) + min(seconds, PAUSE_MAX_S)
 
     async def _run(self) -> None:
-        now, due = asyncio.get_running_loop().time, 0.0
         while True:
-            seen = self._raft.metrics()
-            leader = None if seen.state is ServerState.SHUTDOWN else seen.leader
-            applied, waiting = self._results.watch(), dict(self._waiting)
-            ask = functools.partial(_replies, waiting=waiting)
-            replies, spent_s = await self._look(InThread(ask) if any(one.may_take_long for one in waiting.values()) else ask)
-            for changed, query in waiting.items():
-                reply = replies[query.data] if leader is not None and leader == query.leader else None
-                if not changed.done() and (reply is None or reply.value != query.unless):
-                    changed.set_result(reply)
-                    due = 0.0
-            due = max(due, now() - CREDIT_S) + min(max(PAUSE_MIN_S, spent_s * BUSY_PAUSE), PAUSE_MAX_S)
-            await asyncio.sleep(due - now())
-            await wait_set(applied, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S))
+            await asyncio.sleep(self._pause_until - time.monotonic())
+            woken, leader, spent_s = self._results.watch(), self._leader(), 0.0
+            if len(self._runs) > RUNS_MAX:
+                self._runs.clear()
+            for data in sorted(self._waiting, key=lambda data: self._runs.get(hash(data), ())):  # the oldest run first
+                spent_s += await self._answer(data)
+                if not self._is_timed:  # timed queries are short, and pause together
+                    await asyncio.sleep(self._pause_until - time.monotonic())
+            self._pause(PAUSE_MIN_S)
+            while not await wait_set(woken, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)):
+                if self._is_timed or self._leader() != leader:
+                    break
 
+    async def _answer(self, data: bytes) -> float:
+        """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
+        callers, applied = dict(self._waiting.get(data, {})), self._applied()
+        reply, spent_s = None, 0.0
+        may_take_long = any(caller.may_take_long for caller in callers.values())
+        clock = time.monotonic if may_take_long else time.thread_time  # an application's query may block
 
-def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Reply | None], float]:
-    """Return the reply to each distinct query, and the CPU time that the queries took."""
-    begun = time.thread_time()
-    replies: dict[bytes, Reply | None] = dict.fromkeys(query.data for query in waiting.values())
-    for data in replies:
-        with contextlib.suppress(RaftError):  # the query's caller asks again, and then gets the error
-            replies[data] = machine.raft_query(data)
-    return replies, time.thread_time() - begun
+        def run(machine: Any) -> tuple[Reply | RaftError, float]:
+            begun = clock()
+            try:
+                reply = machine.raft_query(data)
+            except RaftError as error:
+                return error, clock() - begun
+            self._runs[hash(data)] = applied, hash(reply.value)
+            return reply, clock() - begun
+
+        if not all(self._is_current(data, caller.unless) for caller in callers.values()):
+            self._running = data
+            reply, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
+            self._running = None
+            self._pause(spent_s * BUSY_PAUSE + (PAUSE_MIN_S if may_take_long else 0))
+        leader, applied = self._leader(), min(applied, self._applied())
+        for changed, caller in callers.items():
+            if leader is None or leader != caller.leader or applied < caller.applied:  # a new engine replays the log
+                settle(changed, Reply(caller.unless))
+            elif isinstance(reply, RaftError) or (reply is not None and reply.value != caller.unless):
+                settle(changed, reply)
+                if self._is_timed:
+                    self._pause_until = 0.0
+        return spent_s

@@ -167,7 +167,7 @@ class ServiceMachine:
         the engine's threads.
         """
         self._slow_until = 0.0
-        self._inner_applied = BEFORE_LOG
+        self.inner_applied = BEFORE_LOG
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
         """
@@ -189,7 +189,7 @@ class ServiceMachine:
 
     def applied(self) -> LogId:
         applied = self.inner.applied()
-        self.keys.last_applied = self._inner_applied = applied
+        self.keys.last_applied = self.inner_applied = applied
         if applied != BEFORE_LOG and self._keys_file.exists():
             self.keys.load(self._keys_file.read_bytes(), applied)
         return applied
@@ -228,7 +228,7 @@ class ServiceMachine:
         with self._gate:
             begun = monotonic()
             results = self.inner.apply(entries)
-            self._inner_applied = entries[-1].log_id
+            self.inner_applied = entries[-1].log_id
         if (took_s := monotonic() - begun) > SLOW_S:
             self._slow_until = max(self._slow_until, monotonic() + (took_s / SLOW_S) ** 3)
         return results
@@ -298,7 +298,7 @@ class ServiceMachine:
     def _take_content(self, parts: dict[str, str]) -> tuple[LogId, Iterator[bytes]]:
         """Return the application's state, and the last entry that the state includes."""
         with self._gate:
-            return self._inner_applied, _compared(self.inner, parts)
+            return self.inner_applied, _compared(self.inner, parts)
 
     def snapshot(self) -> Iterator[bytes]:
         self._leave_loop()
@@ -319,7 +319,7 @@ class ServiceMachine:
         self._save_keys()
         with self._gate:
             self.inner.restore(prefixed(first, rest), last_log_id)
-            self._inner_applied = last_log_id
+            self.inner_applied = last_log_id
         if self._results is not None:
             self._results.skip(last_log_id)
 
