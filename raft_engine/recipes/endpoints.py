@@ -1,6 +1,6 @@
 """How a client of `connect` reaches the management endpoints of a cluster.
 
-This module keeps the connections and credentials, chooses a member, and turns the member's refusals
+This module keeps the credentials, chooses a member, and turns the member's refusals
 into exceptions.
 """
 
@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import ssl
-import threading
 import time
-import weakref
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -23,7 +20,6 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.common.file_stamp import stamp_of
-from raft_engine.common.forks import PerProcess
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
 from raft_engine.errors import (
@@ -40,20 +36,19 @@ from raft_engine.errors import (
 from raft_engine.management.access import is_loopback
 from raft_engine.recipes.batches import Batches, SenderInterruptedError
 from raft_engine.recipes.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
+from raft_engine.recipes.connections import BlockingPool, NoResponseError, NotSentError, Response
+from raft_engine.recipes.leader_search import LeaderSearch
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
-    import httpx
+    from raft_engine.recipes.awaited_connections import AwaitedPool
 
 CALLS_MAX: Final = 16
-"""The most calls that one event loop sends at a time. With more, httpx's pool gets slower."""
+"""The most calls that one event loop sends at a time."""
 CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
 """How long to wait for a member's reply after the member's own time limit has passed."""
-KEEP_ALIVE_S: Final = 50.0
-"""How long an idle connection is kept. Members and common proxies keep idle connections for longer."""
-CLOSE_AFTER_S: Final = 5.0
 PLAIN_S: Final = 1.0
 """After a member has refused the exact form of a call, that member gets only the plain form for
 this long.
@@ -78,14 +73,6 @@ class _Problem(msgspec.Struct):
     code: str = ""
     detail: str = ""
     hint: str | None = None
-
-
-class _Response(NamedTuple):
-    """What a member or a proxy has answered to one call. `cluster` is None unless a member has answered."""
-
-    status: int
-    content: bytes = b""
-    cluster: str | None = None
 
 
 class _BatchItem(msgspec.Struct):
@@ -189,96 +176,57 @@ def _scheme_and_host(url: str) -> tuple[str, str | None]:
     return "", None
 
 
-class _Pools:
-    """The connection pools of one process. They are replaced when the credential files change.
+def pool_class(style: Style) -> type[BlockingPool | AwaitedPool]:
+    """Return the class of a style's connections, and import its library."""
+    if style is BLOCKING:
+        return BlockingPool
+    from raft_engine.recipes.awaited_connections import AwaitedPool
 
-    The pools are httpx's transports. Its clients add cookies, redirects and a log line, which would
-    make each request cost half as much again.
-    """
+    return AwaitedPool
 
-    def __init__(self, access: Access, *, has_tls: bool) -> None:
-        import httpx
 
+class _Link:
+    """The loaded credentials, and the connections that use them. It is replaced when the files change."""
+
+    def __init__(self, access: Access, urls: Sequence[str], style: Style) -> None:
         self.stamps = access.stamps()
         self.headers = access.headers()
-        self._options: dict[str, Any] = {
-            "verify": access.tls() if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-            "limits": httpx.Limits(max_keepalive_connections=2 * CALLS_MAX, keepalive_expiry=KEEP_ALIVE_S),
-            "trust_env": False,
-        }
-        self._guard = threading.Lock()
-        self._by_loop: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncHTTPTransport, object]] = {}
-        self.blocking = httpx.HTTPTransport(**self._options)
-        weakref.finalize(self, _close, self.blocking, self._by_loop, _HERE.get())
-
-    async def awaited(self) -> httpx.AsyncHTTPTransport:
-        """Return the pool of the running event loop. The pool is closed when that loop shuts down."""
-        import httpx
-
-        loop = asyncio.get_running_loop()
-        if loop not in self._by_loop:
-            client = httpx.AsyncHTTPTransport(**self._options)
-            closing = _close_with_loop(client)
-            with self._guard:
-                for ended in [known for known in self._by_loop if known.is_closed()]:
-                    del self._by_loop[ended]
-                self._by_loop[loop] = client, closing
-            await anext(closing)
-        return self._by_loop[loop][0]
-
-
-_HERE: Final = PerProcess(object)
-
-
-def _close(client: httpx.HTTPTransport, by_loop: Mapping[asyncio.AbstractEventLoop, object], process: object) -> None:
-    """Close the pools of a client that is no longer used."""
-    if process is not _HERE.get():  # in a forked child, a thread that is gone may hold a pool's lock
-        return
-    client.close()
-    for loop, pool in by_loop.items():
-        # Close the pool after a delay. A client is often dropped just before its loop stops, which
-        # would cancel the closing. In that case the loop's own shutdown closes the pool.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [pool].clear)
-
-
-async def _close_with_loop(client: httpx.AsyncHTTPTransport) -> AsyncGenerator[None, None]:
-    """Close `client` when this generator is dropped, or its event loop shuts down."""
-    try:
-        yield
-    finally:
-        await client.aclose()
+        has_tls = any(url[:5].lower() == "https" for url in urls)
+        self.tls = access.tls() if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.pool = pool_class(style)(self.tls)
 
 
 class Endpoints:
-    """Sends requests to the member that answered last. One object serves one process."""
+    """Sends requests to the leader if its URL is known, and otherwise to the member that answered
+    last. One object serves one process.
+    """
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
-        import httpx
-
         self.last_failure = ""
         """Which member last failed to give a result, and how, without any claim about the outcome."""
         self._urls = urls
         self._access = access
         self._style = style
         self._at = 0
+        self._leader = LeaderSearch(urls)
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
-        self._pools: _Pools | None = None
+        self._link: _Link | None = None
         self._failed: dict[str, RaftError | None] = {}
         """The URLs that have failed since the last answer. The value is an error that a retry
         cannot cure, or None if the URL was unreachable.
         """
         self._plain_until: dict[tuple[str, str], float] = {}
         self._alone_until: dict[str, float] = {}
-        self._batches: Batches[Mapping[str, Any], _Response | None] = Batches(style, (httpx.RequestError, ssl.SSLError))
+        self._batches: Batches[Mapping[str, Any], Response | None] = Batches(style, (NoResponseError,))
 
     def __len__(self) -> int:
-        return len(self._urls)
+        """Return how many requests reach every member, with `move_on` between them."""
+        return len(self._urls) + (self._leader.url is not None)
 
     def move_on(self) -> None:
         """Send the next request to another member."""
-        self._at = (self._at + 1) % len(self._urls)
+        self._at, self._leader.url = (self._at + 1) % len(self._urls), None
 
     def try_exact(self) -> None:
         """Send the next call in the exact form, even to a member that has just refused that form."""
@@ -292,6 +240,8 @@ class Endpoints:
         watch_s: float = 0,
         plain: Callable[[], bytes] | None = None,
         stay_until: float = 0,
+        *,
+        to_leader: bool = True,
     ) -> Reply:
         """Send a request to one member. After a failure, the next request goes to another member.
 
@@ -302,38 +252,38 @@ class Endpoints:
                 form.
             stay_until: Until this moment on `time.monotonic`, the same member is asked again while
                 it reports that the query is running.
+            to_leader: Whether to prefer the leader. A slow query there would hold up the commands of
+                all clients.
 
         Raises:
             ForwardToLeader, Overloaded: The request was not carried out. Try again.
             OutcomeUnknown: The request may have been carried out. Try again.
             RaftError: Any other error is final.
         """
-        pools = self._pools = self._pools or _Pools(
-            self._access, has_tls=any(url[:5].lower() == "https" for url in self._urls)
-        )
+        link = self._link = self._link or _Link(self._access, self._urls, self._style)
         at = self._at
-        url = self._urls[at]
+        url = (to_leader and self._leader.url) or self._urls[at]
         self._failed.pop(url, None)
         try:
             response, limit_s = None, max(limit_s, 0.05)
             if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
                 exact = body | {"version": PLAIN_VERSION + 1}
-                response = await self._send(pools, url, path, exact, limit_s, watch_s)
+                response = await self._send(link, url, path, exact, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
-                    response = await self._send(pools, url, path, exact, min(limit_s, left_s), watch_s)
+                    response = await self._send(link, url, path, exact, min(limit_s, left_s), watch_s)
                 if response.status == 400 and _problem(response).code == "malformed":
                     response, self._plain_until[url, path] = None, time.monotonic() + PLAIN_S
             if response is None:
-                response = await self._send(pools, url, path, body | {"data": plain()} if plain else body, limit_s, watch_s)
+                response = await self._send(link, url, path, body | {"data": plain()} if plain else body, limit_s, watch_s)
             reply = self._reply(url, response)
         except (*_ANSWERS.values(),):
             self._failed = {}
             raise
         except RaftError as error:
-            self._at = (at + 1) % len(self._urls)
+            self._leave(url, at)
             is_lasting = isinstance(error, AccessDenied | ConfigError | TransportError)
-            if pools.stamps != self._access.stamps():  # a token or certificate was renewed
-                self._pools, self._failed = None, {}
+            if link.stamps != self._access.stamps():  # a token or certificate was renewed
+                self._link, self._failed = None, {}
             elif is_lasting:
                 self._failed[url] = error
             self._raise_if_refused()
@@ -341,7 +291,22 @@ class Endpoints:
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
         self._failed, self.last_failure = {}, ""
+        self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
+
+    def _leave(self, url: str, at: int) -> None:
+        """Avoid a URL that has failed. `at` is the position in the URLs at which the request began."""
+        self._leader.leave(url)
+        if url == self._urls[at]:
+            self._at = (at + 1) % len(self._urls)
+
+    def _status(self, link: _Link, url: str) -> Response:
+        return BLOCKING.run(
+            BlockingPool(link.tls).request(url, "/v1/status", self._headers(link), b"", CONNECT_S, CONNECT_S)
+        )
+
+    def _headers(self, link: _Link) -> Mapping[str, str]:
+        return link.headers | {"x-raft-cluster": self._cluster} if self._cluster else link.headers
 
     def _raise_if_refused(self) -> None:
         """Raise the members' error if most members refuse this client and the others are unreachable."""
@@ -352,25 +317,19 @@ class Endpoints:
             raise refusals[0] from None
 
     async def _send(
-        self, pools: _Pools, url: str, path: str, body: Mapping[str, Any], limit_s: float, watch_s: float
-    ) -> _Response:
+        self, link: _Link, url: str, path: str, body: Mapping[str, Any], limit_s: float, watch_s: float
+    ) -> Response:
         """Return the member's response to one call, which may share a request with other calls."""
-        import httpx
+        loop = None if self._style is BLOCKING else asyncio.get_running_loop()
 
-        client = pools.blocking if self._style is BLOCKING else await pools.awaited()
-
-        async def request(target: str, content: object) -> _Response:
+        async def request(target: str, content: object) -> Response:
             reply_s, connect_s = limit_s + watch_s + REPLY_S, min(limit_s + REPLY_S, CONNECT_S)
-            sent = httpx.Request(
-                "POST",
-                _parsed(f"{url}{target}?wait={int(limit_s * 1000)}ms"),
-                content=msgspec.json.encode(content),
-                headers=pools.headers | {"x-raft-cluster": self._cluster} if self._cluster else pools.headers,
-                extensions={"timeout": {"connect": connect_s, "read": reply_s, "write": reply_s, "pool": reply_s}},
+            target += f"?wait={int(limit_s * 1000)}ms"
+            return await link.pool.request(
+                url, target, self._headers(link), msgspec.json.encode(content), connect_s, reply_s
             )
-            return await _exchange(client, sent)
 
-        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[_Response | None]:
+        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[Response | None]:
             if len(bodies) == 1:
                 return [await request(path, bodies[0])]
             response = await request(f"{path}/batch", {"calls": bodies})
@@ -382,25 +341,26 @@ class Endpoints:
         try:
             if watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0):
                 return await request(path, body)
-            return await self._batches.exchange((client, url, path, limit_s), body, request_all) or await request(path, body)
-        except (httpx.RequestError, ssl.SSLError, SenderInterruptedError) as error:
+            destination = link, loop, url, path, limit_s
+            return await self._batches.exchange(destination, body, request_all) or await request(path, body)
+        except (NoResponseError, SenderInterruptedError) as error:
             if (refusal := _tls_refusal(error)) is not None:
                 why = explain(refusal, url, host=urlsplit(url).hostname or "")
                 hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
                 raise TransportError(f"{why.detail}; {why.hint if why.reason == 'plaintext' else hint}") from error
-            cause = str(error) or type(error).__name__
-            self.last_failure = f"{url} did not reply: {cause}"
-            if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):
+            self.last_failure = f"{url} did not reply: {error}"
+            self._leader.leave(url, hangs=isinstance(error.__cause__, TimeoutError))
+            if isinstance(error, NotSentError):
                 self._failed[url] = None
-                detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {cause}"
+                detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
 
-    def _reply(self, url: str, response: _Response) -> Reply:
-        if response.status == 200 and response.cluster is not None:
+    def _reply(self, url: str, response: Response) -> Reply:
+        if response.status == 200 and response.node is not None:
             with contextlib.suppress(msgspec.MsgspecError):
                 reply = _decode_reply(response.content)
-                self._cluster = self._cluster or response.cluster
+                self._cluster = self._cluster or response.cluster or ""
                 return reply
             self.last_failure = f"the reply of {url} cannot be read"
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
@@ -408,61 +368,38 @@ class Endpoints:
         raise _error(url, response)
 
 
-@functools.lru_cache(64)
-def _parsed(url: str) -> httpx.URL:
-    import httpx
-
-    return httpx.URL(url)
-
-
-async def _exchange(pool: httpx.HTTPTransport | httpx.AsyncHTTPTransport, request: httpx.Request) -> _Response:
-    """Send a request and read its response. With a blocking pool, the coroutine never suspends."""
-    import httpx
-
-    if isinstance(pool, httpx.HTTPTransport):
-        with contextlib.closing(pool.handle_request(request)) as response:
-            content = response.read()
-    else:
-        async with contextlib.aclosing(await pool.handle_async_request(request)) as response:
-            content = await response.aread()
-    cluster = response.headers.get("x-raft-cluster", "") if "x-raft-node" in response.headers else None
-    return _Response(response.status_code, content, cluster)
-
-
-def _responses_in(batch: _Response, count: int) -> list[_Response]:
+def _responses_in(batch: Response, count: int) -> list[Response]:
     """Return the response that each call of a batch would have received alone.
 
     Raises:
-        httpx.DecodingError: The batch was accepted, but its reply cannot be read.
+        NoResponseError: The batch was accepted, but its reply cannot be read.
     """
-    import httpx
-
-    if batch.status != 200 or batch.cluster is None:
+    if batch.status != 200 or batch.node is None:
         return [batch] * count
     with contextlib.suppress(msgspec.MsgspecError, RecursionError):
         items = _decode_batch(batch.content).replies
         if len(items) == count:
-            return [_Response(item.status, bytes(item.result or item.problem), batch.cluster) for item in items]
-    raise httpx.DecodingError("the reply to a batch cannot be read")
+            return [Response(item.status, bytes(item.result or item.problem), *batch[2:]) for item in items]
+    raise NoResponseError("the reply to a batch cannot be read")
 
 
 def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     """Return the cause of `error` if the cause is a refused TLS handshake. No request was read then."""
-    while error is not None and not isinstance(error, ssl.SSLError):
-        error = error.__cause__ or error.__context__
+    while error is not None and not (isinstance(error, ssl.SSLError) and hasattr(error, "reason")):
+        error = error.__cause__ or error.__context__  # aiohttp's own `SSLError` has no reason
     reason = getattr(error, "reason", None) or ""
     is_refusal = any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "WRONG_VERSION", "HANDSHAKE"))
-    return error if is_refusal else None
+    return error if is_refusal and isinstance(error, ssl.SSLError) else None
 
 
-def _problem(response: _Response) -> _Problem:
+def _problem(response: Response) -> _Problem:
     try:
         return _Problem() if response.status == 200 else msgspec.json.decode(response.content, type=_Problem)
     except (msgspec.MsgspecError, RecursionError):
         return _Problem()
 
 
-def _error(url: str, response: _Response) -> RaftError:
+def _error(url: str, response: Response) -> RaftError:
     """Return the exception for a reply that is not a result. The reply may come from a proxy."""
     problem = _problem(response)
     status, code = response.status, problem.code

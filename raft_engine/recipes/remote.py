@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import importlib
 import secrets
 import time
 import types
@@ -32,7 +31,7 @@ from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Ove
 from raft_engine.recipes.attributes import RESERVED, declared
 from raft_engine.recipes.calls import PLAIN_VERSION, NotYetSupported
 from raft_engine.recipes.codec import ExactCall, Request, decode_any_call
-from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls
+from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls, pool_class
 from raft_engine.recipes.once import SessionWriter
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.styles import Awaited
@@ -155,9 +154,9 @@ class RemoteClient:
             post = functools.partial(endpoints.post, "/v1/queries", body, limit_s, left_s, request.plain, stay_until)
             for _ in range(len(endpoints) - 1):  # one member is enough for a query, so try each
                 with contextlib.suppress(NotYetSupported):
-                    return await post()
+                    return await post(to_leader=request.method.is_built_in)
                 endpoints.move_on()
-            return await post()
+            return await post(to_leader=request.method.is_built_in)
 
         try:
             return (await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style))[0]
@@ -217,7 +216,7 @@ def connected(
         raise ConfigError(f"timeout_s is {timeout_s:g}; it must be above 0 and at most 600")
     has_token = access.token is not None or access.token_file is not None
     urls = checked_urls(endpoints, has_secret=has_token and not allows_plaintext)
-    importlib.import_module("httpx")  # import now, because the first call may run on an event loop
+    pool_class(style)  # import now, because the first call may run on an event loop
     machine = kind()
     machine.__class__ = _without_state(kind, machine)
     machine.raft_connect(RemoteClient(urls, access, style, timeout_s))

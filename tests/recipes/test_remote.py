@@ -18,8 +18,10 @@ from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnkno
 from raft_engine.errors import TransportError
 from raft_engine.management.access import hash_token
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, batches, command, query, while_leading
+from raft_engine.recipes.awaited_connections import AwaitedPool
 from raft_engine.recipes.calls import NoSuchCall
-from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints, _Response
+from raft_engine.recipes.connections import NoResponseError, Response
+from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
@@ -88,14 +90,14 @@ async def test_commands_and_queries_have_their_types_and_errors(start):
 @pytest.fixture
 def posts(monkeypatch):
     """The paths of the client's requests. A function under a path replaces the response to the next such request."""
-    paths, replacing, post = [], {}, httpx.AsyncHTTPTransport.handle_async_request
+    paths, replacing, post = [], {}, AwaitedPool.request
     monkeypatch.setattr(batches, "QUEUE_S", 3600)
 
-    async def recording(pool, request):
-        paths.append(path := request.url.path)
-        return await replacing.pop(path, lambda send: send())(lambda: post(pool, request))
+    async def recording(pool, url, target, *rest):
+        paths.append(path := target.partition("?")[0])
+        return await replacing.pop(path, lambda send: send())(lambda: post(pool, url, target, *rest))
 
-    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", recording)
+    monkeypatch.setattr(AwaitedPool, "request", recording)
     return paths, replacing
 
 
@@ -111,22 +113,22 @@ async def test_concurrent_calls_share_requests_and_keep_their_own_errors(start, 
 
 
 async def unknown_path(_send):
-    return httpx.Response(404, json={"code": "not_found"})
+    return Response(404, b'{"code": "not_found"}')
 
 
 async def lost_reply(send):
-    await (await send()).aread()
-    raise httpx.ReadError("reset")
+    await send()
+    raise NoResponseError("reset")
 
 
 async def proxy_error(send):
-    await (await send()).aread()
-    return httpx.Response(502)
+    await send()
+    return Response(502)
 
 
 async def short_reply(send):
-    replies = json.loads(await (await send()).aread())["replies"]
-    return httpx.Response(200, headers={"x-raft-node": "1"}, json={"replies": replies[1:]})
+    replies = json.loads((await send()).content)["replies"]
+    return Response(200, json.dumps({"replies": replies[1:]}).encode(), node="1")
 
 
 @pytest.mark.parametrize("fault", [unknown_path, lost_reply, proxy_error, short_reply])
@@ -235,7 +237,7 @@ async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(star
 
     def lose_first(self, url, response):
         used.append(url)
-        return send(self, url, _Response(502) if len(used) == 1 else response)
+        return send(self, url, Response(502) if len(used) == 1 else response)
 
     monkeypatch.setattr(Endpoints, "_reply", lose_first)
     assert 2 == await shop.add("apples", 1)
@@ -249,7 +251,7 @@ async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, mo
     _, urls = await start()
     shop, send = connect(Shop, urls), Endpoints._reply
     await shop.add("apples", 1)
-    replies = [_Response(401), _Response(502)]
+    replies = [Response(401), Response(502)]
     monkeypatch.setattr(Endpoints, "_reply", lambda self, url, _: send(self, url, replies.pop()))
     with pytest.raises(OutcomeUnknown):
         await shop.add("apples", 1)

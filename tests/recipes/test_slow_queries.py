@@ -13,6 +13,7 @@ from raft_engine import Replicated, connect, query
 from raft_engine.api import session
 from raft_engine.management.problems import ProblemError
 from raft_engine.recipes import endpoints, remote, slow_queries
+from raft_engine.recipes.awaited_connections import AwaitedPool
 from tests.polling import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
@@ -47,14 +48,14 @@ class Reports:
 
 @pytest.fixture
 def reports(started, monkeypatch, patient_calls):
-    reports, exchange = Reports(), endpoints._exchange
+    reports, exchange = Reports(), AwaitedPool.request
 
-    async def recording(pool, request):
-        response = await exchange(pool, request)
+    async def recording(pool, *request):
+        response = await exchange(pool, *request)
         reports.codes.append(endpoints._problem(response).code)
         return response
 
-    monkeypatch.setattr(endpoints, "_exchange", recording)
+    monkeypatch.setattr(AwaitedPool, "request", recording)
     monkeypatch.setattr(endpoints, "REPLY_S", DEADLINE_S)
     monkeypatch.setattr(slow_queries, "KEPT_S", DEADLINE_S)
     monkeypatch.setattr(session, "ATTEMPT_S", 0.2)

@@ -1,0 +1,113 @@
+"""The HTTP connections of an asyncio client. Only such a client imports this module, as aiohttp loads slowly."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import math
+import os
+import ssl
+import weakref
+from collections.abc import AsyncGenerator, Mapping
+from contextvars import ContextVar
+from typing import Any, Final
+
+import aiohttp
+
+from raft_engine.recipes import connections
+from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYTES, NoResponseError, NotSentError, Response
+
+CLOSE_AFTER_S: Final = 5.0
+_TAKEN: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
+"""The connections that the connector has taken for the request of this task."""
+_Sessions = dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, object]]
+
+
+class AwaitedPool:
+    """The connections of each event loop of a process. They are closed when their loop shuts down."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self._tls = tls
+        self._sessions: _Sessions = {}
+        weakref.finalize(self, _close, self._sessions, os.getpid())
+
+    async def request(
+        self, url: str, target: str, headers: Mapping[str, str], body: bytes, connect_s: float, reply_s: float
+    ) -> Response:
+        """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST."""
+        session = await self._session()
+        # aiohttp wants a large body as a file, and `sock_read` begins only when the body is sent.
+        data, total_s = (io.BytesIO(body), 2 * reply_s) if len(body) > SEND_BYTES else (body, None)
+        timeout = aiohttp.ClientTimeout(total=total_s, connect=connect_s, sock_read=reply_s, ceil_threshold=math.inf)
+        _TAKEN.set(taken := list[asyncio.Transport]())
+        try:
+            async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
+                return Response(got.status, await got.read(), *map(got.headers.get, RAFT_HEADERS))
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, UnicodeError) as error:
+            raise NotSentError(str(error.__cause__ or error) or "timed out") from error
+        except OSError as error:
+            raise NoResponseError(str(error) or "timed out") from error
+        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
+            name = type(error).__name__
+        finally:
+            for transport in taken:
+                if transport.is_closing():  # an orderly close waits for the server, and could outlast the event loop
+                    with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
+                        transport.abort()
+        raise NoResponseError(name)  # with no cause, because the `repr` of such an error may show the token
+
+    async def _session(self) -> aiohttp.ClientSession:
+        loop = asyncio.get_running_loop()
+        if loop not in self._sessions or self._sessions[loop][0].closed:
+            for known, (session, _) in self._sessions.copy().items():
+                if known.is_closed():
+                    session.detach()
+                    self._sessions.pop(known, None)
+            closing = _session_of_loop(self._tls)
+            self._sessions[loop] = await anext(closing), closing
+        return self._sessions[loop][0]
+
+
+async def _session_of_loop(tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.ClientSession, None]:
+    """Yield a session, whose connections are closed when this generator is dropped or its event loop shuts down."""
+    async with _Connector(tls) as connector:
+        needless = ("accept", "accept-encoding")
+        yield aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar(), skip_auto_headers=needless)
+
+
+def _close(sessions: _Sessions, pid: int) -> None:
+    """Close the connections of a client that is no longer used, unless they belong to a parent process."""
+    for loop, (session, closing) in sessions.copy().items():
+        session.detach()  # otherwise aiohttp logs an error if the loop never runs again
+        # Close after a delay. A client is often dropped just before its loop stops, which would
+        # cancel the closing. In that case the loop's own shutdown closes the connections.
+        if pid == os.getpid():
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [closing].clear)
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Skips the kept connections that a server has closed while the event loop was busy or not running."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        resolver = aiohttp.ThreadedResolver()  # the system's resolver, even if aiodns is installed
+        super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=resolver, use_dns_cache=False)
+        self._used: weakref.WeakSet[object] = weakref.WeakSet()
+        """A new connection is not checked, because it may have input from the TLS handshake."""
+
+    async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        while True:
+            connection = await super().connect(*args, **kwargs)
+            if (transport := connection.transport) is not None:
+                _TAKEN.get().append(transport)
+            if connection.protocol not in self._used:
+                self._used.add(connection.protocol)
+                return connection
+            socket = None if transport is None else transport.get_extra_info("socket")
+            if socket is not None and socket.fileno() >= 0 and not connections.is_readable(socket.fileno()):
+                return connection
+            connection.close()
+
+    def __del__(self, _warnings: object = None) -> None:
+        """Do nothing. aiohttp would log an error, and in a forked child it would end the parent's connections."""

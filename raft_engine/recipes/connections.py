@@ -1,0 +1,152 @@
+"""The HTTP connections of a blocking client, and the results of a request in either style.
+
+A pool sends each request once, to the given URL. It uses no proxy, redirect, cookie or `.netrc`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import select
+import ssl
+import time
+import weakref
+import zlib
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, urlsplit
+
+KEEP_ALIVE_S: Final = 50.0
+"""How long an idle connection is used. Members and common proxies keep idle connections for longer."""
+IDLE_MAX: Final = 32
+"""The most idle connections that threads keep to one URL."""
+SEND_BYTES: Final = 32 * 1024
+"""A send of this size fits into the buffers of an idle connection."""
+
+
+class Response(NamedTuple):
+    """What a member or a proxy has answered. `node` is None unless a member has answered."""
+
+    status: int
+    content: bytes = b""
+    node: str | None = None
+    leader: str | None = None
+    cluster: str | None = None
+
+
+RAFT_HEADERS: Final = ("x-raft-node", "x-raft-leader", "x-raft-cluster")
+"""The headers that fill the last fields of a `Response`."""
+
+
+class NoResponseError(Exception):
+    """A request has no readable response, and may have been carried out."""
+
+
+class NotSentError(NoResponseError):
+    """No connection was made, so no byte of the request was sent."""
+
+
+def is_readable(descriptor: int) -> bool:
+    """Return whether a socket has input. On an idle connection, that means that the server has closed it."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+class BlockingPool:
+    """The connections that the threads of a process share.
+
+    The pool has no lock that an interrupt or a fork could leave held. A caller takes a connection
+    out, and puts it back only after a whole response.
+    """
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self._tls = tls
+        self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
+        weakref.finalize(self, _close, self._idle)
+
+    async def request(
+        self, url: str, target: str, headers: Mapping[str, str], body: bytes, connect_s: float, reply_s: float
+    ) -> Response:
+        """Send a POST, or a GET if `body` is empty. The coroutine blocks, and never suspends.
+
+        Args:
+            target: The path and query that follow `url`.
+            reply_s: How long the server may be silent.
+
+        Raises:
+            NoResponseError: The request has failed.
+        """
+        connection = self._kept(url) or _Connection(url, self._tls, connect_s)
+        failure: type[NoResponseError] = NotSentError
+        try:
+            if connection.sock is None:
+                connection.connect()
+            failure = NoResponseError
+            response = connection.exchange(target, headers, body, reply_s)
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, OSError | http.client.HTTPException | zlib.error | UnicodeError):
+                raise failure(str(error) or type(error).__name__) from error
+            raise
+        if connection.sock is not None and len(self._idle[url]) < IDLE_MAX:
+            connection.kept_until = time.monotonic() + KEEP_ALIVE_S
+            self._idle[url].append(connection)
+        else:
+            connection.close()
+        return response
+
+    def _kept(self, url: str) -> _Connection | None:
+        while True:
+            try:
+                connection = self._idle[url].pop()
+            except IndexError:
+                return None
+            if time.monotonic() < connection.kept_until and not is_readable(connection.sock.fileno()):
+                return connection
+            connection.close()
+
+
+def _close(idle: dict[str, list[_Connection]]) -> None:
+    """Close the descriptors. That sends nothing, so a forked child does not disturb its parent."""
+    while idle:
+        for connection in idle.popitem()[1]:
+            connection.close()
+
+
+class _Connection(http.client.HTTPConnection):
+    """A connection that sends the head and the body together, so that the server wakes up once."""
+
+    kept_until = 0.0
+
+    def __init__(self, url: str, tls: ssl.SSLContext, connect_s: float) -> None:
+        parts = urlsplit(url)
+        self._tls, self.default_port = (tls, 443) if parts.scheme == "https" else (None, 80)
+        self._prefix = quote(parts.path, safe="/%:!$&'()*+,;=")
+        super().__init__(parts.hostname or "", parts.port or self.default_port, connect_s)
+
+    def connect(self) -> None:
+        super().connect()  # sets TCP_NODELAY
+        if self._tls is not None:
+            self.sock = self._tls.wrap_socket(self.sock, server_hostname=self.host)
+
+    def send(self, data: Any) -> None:
+        """Hold back the head, which `endheaders` passes to this method."""
+        self._head = data
+
+    def exchange(self, target: str, headers: Mapping[str, str], body: bytes, reply_s: float) -> Response:
+        self.putrequest("POST" if body else "GET", self._prefix + target, skip_accept_encoding=True)
+        for name, value in (*headers.items(), ("content-length", str(len(body)))):
+            self.putheader(name, value)
+        self.endheaders()
+        self.sock.settimeout(reply_s)
+        data = self._head + body
+        with contextlib.suppress(ConnectionError, ssl.SSLEOFError):  # a server may refuse before it has read everything
+            for start in range(0, len(data), SEND_BYTES):  # each part has the time limit, for the sake of slow links
+                self.sock.sendall(data[start : start + SEND_BYTES])
+        with self.getresponse() as response:
+            content = response.read()
+        if response.headers.get("content-encoding") in {"gzip", "deflate"}:  # a proxy may compress without being asked
+            content = zlib.decompress(content, zlib.MAX_WBITS | 32)  # 32 accepts both formats
+        return Response(response.status, content, *map(response.headers.get, RAFT_HEADERS))

@@ -1,0 +1,79 @@
+"""Finds the leader among the URLs of a client, which saves each call the way through a follower.
+
+Every member accepts every call, so no call waits for the search, or is used to try a URL. A
+short-lived thread asks each URL, and calls move only to a URL that has just answered as the leader.
+An asyncio client uses threads too, because its event loop may end at any time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from raft_engine.recipes.connections import NoResponseError, Response
+
+DETOURS: Final = 8
+"""A search needs this many replies from followers, so that a short script never starts one."""
+CONFIRMATIONS: Final = 3
+"""How often a URL must answer as the leader. A load balancer may do so once by chance."""
+PAUSE_S: Final = 1.0
+PAUSE_S_MAX: Final = 120.0
+"""The pause between two searches for the same leader doubles up to this limit."""
+
+
+class LeaderSearch:
+    """What one process knows about the leader.
+
+    Attributes:
+        url: The URL that last proved to be the leader's. It stays in use until another is found.
+    """
+
+    def __init__(self, urls: Sequence[str]) -> None:
+        self.url: str | None = None
+        self._urls = urls
+        self._excluded: set[str] = set()
+        """The URLs at which a follower has answered, or a call has timed out, under this leader."""
+        self._leader: str | None = None
+        self._detours = 0
+        self._pause_s = self._next_at = 0.0
+
+    def notice(self, url: str, response: Response, ask: Callable[[str], Response]) -> None:
+        """Learn from the reply to a call, and start a search if one is due.
+
+        Args:
+            ask: Requests a URL's status on a new connection, with the credentials of the calls.
+        """
+        if response.leader in {"0", None}:
+            return
+        if response.leader != self._leader:
+            self._leader, self._excluded, self._pause_s, self._next_at = response.leader, set(), PAUSE_S, 0
+        if response.leader == response.node or self.url not in {url, None}:  # or the call avoided the leader
+            return
+        self._excluded.add(url)
+        self._detours += 1
+        if self._detours >= DETOURS and (now := time.monotonic()) >= self._next_at:
+            self._detours, self._next_at, self._pause_s = 0, now + self._pause_s, min(2 * self._pause_s, PAUSE_S_MAX)
+            for candidate in {*self._urls} - self._excluded:
+                with contextlib.suppress(RuntimeError):  # the process is ending, or may have no more threads
+                    threading.Thread(target=self._try, args=(candidate, ask), name="raft-search", daemon=True).start()
+
+    def leave(self, url: str, *, hangs: bool = False) -> None:
+        """Stop using a URL at which a call has failed. If the URL hangs, it gets no second chance under this leader."""
+        if url == self.url:
+            self.url = None
+            if hangs:
+                self._excluded.add(url)
+
+    def _try(self, url: str, ask: Callable[[str], Response]) -> None:
+        with contextlib.suppress(NoResponseError):
+            for _ in range(CONFIRMATIONS):
+                leader, excluded = self._leader, self._excluded
+                response = ask(url)
+                if response.node not in {leader, None}:
+                    excluded.add(url)
+                if response.status != 200 or response.node != self._leader or url in excluded:
+                    return
+            self.url = url
