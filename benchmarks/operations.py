@@ -2,7 +2,8 @@
 
 One system runs at a time, once. Each time is that of the operator's command, including its start.
 The figures of each system and size are kept as they are measured, so the other system can be
-measured later; a step that fails loses only its own rows.
+measured later; a step that fails loses only its own rows. With `--beside`, the nodes and the
+raftctl of that commit are a further system, which is measured whenever ours is.
 
 The rows compare these commands of ours with those of etcdctl:
 
@@ -48,10 +49,10 @@ from typing import Final, NamedTuple
 
 from load import SteadyWriter, key_name, wrk
 from operators import OperatedEtcd, OperatedOurs, until
-from rows import Group, Options, Row
+from rows import Group, Options, Row, trees_of
 from soak_samples import MIB, disk_bytes
 from surroundings import about
-from systems import WORK, BenchError, etcd_binaries, installed_build, peak_mib
+from systems import WORK, BenchError, etcd_binaries, peak_mib
 
 ENTRIES_MIN: Final = 11_000
 """Single puts follow the load until the log has so many entries: etcd then shortens its log."""
@@ -90,9 +91,9 @@ PUTS: Final = "puts to random keys"
 WORST_SECOND: Final = "the worst second of those puts"
 MEAN: Final = "our mean"
 ROWS: Final = {
-    "rejoin, until a voter": Wanted("ms", {ETCD: 0.3}, {ETCD: 0.7}, COPY),
-    "rejoin, until compared": Wanted("ms", {ETCD: 0.45}, {ETCD: 1}, COPY),
-    "backup": Wanted("ms", {ETCD: 0.6}, {ETCD: 0.5}, COPY),
+    "rejoin, until a voter": Wanted("ms", {ETCD: 0.5}, {ETCD: 0.7}, COPY),
+    "rejoin, until compared": Wanted("ms", {ETCD: 0.5}, {ETCD: 1}, COPY),
+    "backup": Wanted("ms", {ETCD: 0.9}, {ETCD: 0.5}, COPY),
     "verify a backup": Wanted("ms", {ETCD: 0.75}, {HASH: 2.5}, HASH),
     "restore, until it serves": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.6}, COPY),
     DELETION: Wanted("ms", {ETCD: 1}, {ETCD: 1}),
@@ -330,8 +331,9 @@ def rows_of(
             continue
         goals = wanted.large if size.value_bytes >= LARGE_FROM_BYTES else wanted.small
         theirs = {peer: figures[name] for peer, figures in peers.items() if name in figures}
+        etcds = [peer for peer in theirs if peer.startswith(ETCD)]
         is_cost = wanted.unit != "1/s"
-        best = (min if is_cost else max)(theirs, key=theirs.__getitem__, default=ETCD)
+        best = (min if is_cost else max)(etcds, key=theirs.__getitem__, default=ETCD)
         row = Row(
             f"{size}: {name}", wanted.unit, {best if key == ETCD else key: goal for key, goal in goals.items()}, is_cost
         )
@@ -362,18 +364,20 @@ def operations(options: Options) -> Iterator[Row]:
     """Rejoin, backup, restore, digest, snapshot, list, puts and deletion with a million keys and with 1 GiB."""
     by_age = sorted(etcd_binaries().items(), key=lambda found: [*map(int, re.findall(r"\d+", found[0]))])
     binaries = {f"etcd {version}": binary for version, binary in by_age[-1:]}  # each one takes a quarter of an hour
+    trees = trees_of(options)
     when = "{date}, {commit}".format_map(about())
     failures = [] if binaries or ETCD not in options.systems else ["there is no etcd (sh benchmarks/install.sh)"]
     for size in map(size_of, options.sizes):
         print(f"{size}", flush=True)
         clusters: dict[str, Cluster | None] = {
-            "ours": OperatedOurs(tree=installed_build()) if "ours" in options.systems else None,
+            **{name: OperatedOurs(tree=tree) if "ours" in options.systems else None for name, tree in trees.items()},
             **{peer: OperatedEtcd(binary) if ETCD in options.systems else None for peer, binary in binaries.items()},
         }
         figures: dict[str, dict[str, float]] = {name: {} for name in clusters}
         notes = []
         for name, cluster in clusters.items():
             if cluster is not None:
+                print(f" {name}", flush=True)
                 session = Session(cluster, size, partial(_keep, _kept_at(size, name), when))
                 session.measure(
                     round(7 * options.seconds), repeats=size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1

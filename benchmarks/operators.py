@@ -86,6 +86,11 @@ class Operated(System):
 class OperatedOurs(Operated, Ours):
     """Through raftctl."""
 
+    def prepare(self) -> None:
+        """Also compile the bytecode, as an installation does. Otherwise the first use of each command would."""
+        super().prepare()
+        self.run(sys.executable, "-m", "compileall", "-q", self.tree / "raft_engine", self.tree / "raftctl")
+
     def control(self, *words: object, also_good: int = 0) -> bytes:
         options = ("-e", ",".join(self.urls), "--timeout", f"{WITHIN_S}s")
         return self.run(sys.executable, "-m", "raftctl", *words, *options, also_good=also_good)

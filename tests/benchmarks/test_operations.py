@@ -28,8 +28,13 @@ def test_goals_depend_on_the_size_of_values():
 
 
 def test_each_row_is_held_against_the_etcd_that_is_best_in_it():
-    figures = [{"backup": time_ms, "puts to random keys": rate} for time_ms, rate in ((900, 30), (2000, 10), (1000, 5))]
+    figures = [{"backup": time_ms, "puts to random keys": rate} for time_ms, rate in ((950, 30), (2000, 10), (1000, 5))]
     assert verdicts("keys", *figures) == [{"etcd 3.4": False}, {"etcd 3.5": True}]
+
+
+def test_another_commit_is_shown_but_does_not_count_as_etcd():
+    (row,) = rows_of(SIZES["keys"], {"backup": 900}, {"v0.4.0": {"backup": 800}, "etcd 3.5": {"backup": 2000}}, LIMITS)
+    assert (list(row.goals), row.samples["v0.4.0"]) == (["etcd 3.5"], [800])
 
 
 def test_a_short_time_meets_its_goal_but_a_short_percentile_does_not():
