@@ -19,6 +19,7 @@ SQLITE_EXTENSION_INIT1
 #define ROW_BYTES 16 /* as in blocks.py */
 #define HEAD_BYTES 9 /* the length, an array of two, the tag, an array of up to 65,535 */
 #define EXTRA_BYTES 32 /* more than the headers of a row and the two numbers at the end */
+#define SHORT_BYTES 512 /* the CRC of a longer string is left to zlib */
 #define ALTERED (-1)
 #define ROWS "SELECT key, value, revision, crc FROM items WHERE key >= ?1"
 
@@ -62,20 +63,44 @@ static int compare(const byte *one, size_t one_bytes, const byte *other, size_t 
     return order ? order : (one_bytes > other_bytes) - (one_bytes < other_bytes);
 }
 
+/* What a byte adds to a CRC if 0 to 7 bytes follow it. Filled when the library is loaded. */
+static uint32_t crc_tables[8][256];
+
+__attribute__((constructor)) static void fill_crc_tables(void) {
+    for (int following = 0; following < 8; following++)
+        for (int first = 0; first < 256; first++)
+            crc_tables[following][first] = ~crc32(0xffffffff, (byte[8]){first}, 1 + following);
+}
+
+/* Returns the same as zlib's `crc32`, which takes most of a short string byte by byte. This takes
+ * eight bytes at a time ("slicing-by-8"). */
+static uint32_t continue_crc(uint32_t crc, const byte *data, size_t size) {
+    if (size > SHORT_BYTES) return crc32(crc, data, size);
+    for (crc = ~crc; size >= 8; data += 8, size -= 8)
+        crc = crc_tables[7][data[0] ^ (byte)crc] ^ crc_tables[6][data[1] ^ (byte)(crc >> 8)] ^
+              crc_tables[5][data[2] ^ (byte)(crc >> 16)] ^ crc_tables[4][data[3] ^ (byte)(crc >> 24)] ^
+              crc_tables[3][data[4]] ^ crc_tables[2][data[5]] ^ crc_tables[1][data[6]] ^ crc_tables[0][data[7]];
+    while (size--) crc = crc_tables[0][*data++ ^ (byte)crc] ^ (crc >> 8);
+    return ~crc;
+}
+
 /* Verifies and appends the current row. Returns SQLITE_OK, SQLITE_NOMEM or ALTERED. */
 static int add_row(Block *block, sqlite3_stmt *rows, sqlite3_value *start) {
     static const int types[] = {SQLITE_BLOB, SQLITE_BLOB, SQLITE_INTEGER, SQLITE_INTEGER};
-    for (int column = 0; column < 4; column++)
-        if (sqlite3_column_type(rows, column) != types[column]) return ALTERED;
-    const byte *key = sqlite3_column_blob(rows, 0), *value = sqlite3_column_blob(rows, 1);
-    size_t key_bytes = sqlite3_column_bytes(rows, 0), value_bytes = sqlite3_column_bytes(rows, 1);
-    sqlite3_int64 revision = sqlite3_column_int64(rows, 2);
+    /* Each sqlite3_column call locks the connection. The calling statement holds that lock already,
+     * which protects these values. */
+    sqlite3_value *fields[4];
+    for (int column = 0; column < 4; column++) {
+        fields[column] = sqlite3_column_value(rows, column);
+        if (sqlite3_value_type(fields[column]) != types[column]) return ALTERED;
+    }
+    const byte *key = sqlite3_value_blob(fields[0]), *value = sqlite3_value_blob(fields[1]);
+    size_t key_bytes = sqlite3_value_bytes(fields[0]), value_bytes = sqlite3_value_bytes(fields[1]);
+    sqlite3_int64 revision = sqlite3_value_int64(fields[2]);
     if ((key_bytes && !key) || (value_bytes && !value)) return SQLITE_NOMEM;
 
-    uLong crc = revision & 0xffffffff;
-    if (key_bytes) crc = crc32(crc, key, key_bytes); /* NULL would reset it */
-    if (value_bytes) crc = crc32(crc, value, value_bytes);
-    if (revision < 0 || (sqlite3_int64)crc != sqlite3_column_int64(rows, 3)) return ALTERED;
+    uint32_t crc = continue_crc(continue_crc((uint32_t)revision, key, key_bytes), value, value_bytes);
+    if (revision < 0 || (sqlite3_int64)crc != sqlite3_value_int64(fields[3])) return ALTERED;
     if (block->rows ? compare(key, key_bytes, block->data + block->key_at, block->key_bytes) <= 0
                     : compare(key, key_bytes, sqlite3_value_blob(start), sqlite3_value_bytes(start)) < 0)
         return ALTERED;

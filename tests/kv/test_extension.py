@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import subprocess
 import sys
 from contextlib import closing
@@ -70,6 +71,13 @@ def test_both_readers_return_the_same_blocks(items, start, end):
 def test_blocks_end_at_the_same_row(count):
     with database(numbered(count)) as connection:
         assert_equal(connection)
+
+
+def test_the_crc_equals_that_of_zlib_at_every_length():
+    dice = random.Random(1)
+    items = {dice.randbytes(1 + size % 40): (dice.randbytes(size), dice.getrandbits(40)) for size in range(600)}
+    with database(items) as connection:
+        assert extension.read_block(connection, b"", None).row_count == len(items)
 
 
 @pytest.mark.parametrize("change", ["value = x'00'", "value = 'value'", "revision = -1", "revision = 1.5", "crc = crc + 1"])
