@@ -24,7 +24,8 @@ STALL_S: Final = 30.0
 """A node without progress for this time is stuck. The time is far longer than an election or a slow disk write."""
 LAG_SMALL: Final = 500
 """The number of entries that a node may lag and still count as caught up. Under load, some entries are always in flight."""
-_POLL_EVERY_S: Final = 0.05
+_POLL_EVERY_S: Final = 0.1
+"""A poll of three nodes costs about 10 ms of processor time, often on a machine that takes part in the transfer."""
 
 
 class CatchUp(msgspec.Struct, frozen=True):
