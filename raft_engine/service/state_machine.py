@@ -167,6 +167,8 @@ class ServiceMachine:
         the engine's threads.
         """
         self._slow_until = 0.0
+        self._is_built_in = type(inner).__module__.startswith("raft_engine.recipes.")
+        """The commands of plain `Shared` are short, so a delay means a busy machine, where a thread only adds work."""
         self.inner_applied = BEFORE_LOG
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
@@ -229,7 +231,7 @@ class ServiceMachine:
             begun = monotonic()
             results = self.inner.apply(entries)
             self.inner_applied = entries[-1].log_id
-        if (took_s := monotonic() - begun) > SLOW_S:
+        if (took_s := monotonic() - begun) > SLOW_S and not self._is_built_in:
             self._slow_until = max(self._slow_until, monotonic() + (took_s / SLOW_S) ** 3)
         return results
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import raft_engine
-from raft_engine import EntryKind
+from raft_engine import AsyncShared, EntryKind, Shared
 from raft_engine.service import state_machine
 from raft_engine.types.entry import make_entry
 from tests.service.lottery import Lottery
@@ -54,3 +55,15 @@ def test_a_slow_state_machine_returns_to_the_event_loop(tmp_path, monkeypatch, t
     assert machine.may_take_long()
     now[0] = quick_after_s
     assert not machine.may_take_long()
+
+
+class Derived(Shared):
+    pass
+
+
+@pytest.mark.parametrize(("cls", "is_slow"), [(Shared, False), (AsyncShared, False), (Derived, True)])
+def test_a_busy_machine_does_not_make_plain_shared_slow(tmp_path, monkeypatch, cls, is_slow):
+    monkeypatch.setattr(state_machine, "monotonic", itertools.count().__next__)
+    machine = state_machine.ServiceMachine(cls(), tmp_path / "keys", has_own_loop=True)
+    machine.apply([make_entry(1, 1, 1, EntryKind.BLANK, b"")])
+    assert machine.is_slow == is_slow
