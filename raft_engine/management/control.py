@@ -39,6 +39,14 @@ class Application(Protocol):
             Fatal: The engine has stopped.
         """
 
+    async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
+        """Run encoded queries in one read. Return None if one may take long or is not valid.
+
+        Raises:
+            Refused: No quorum confirmed the read.
+            Fatal: The engine has stopped.
+        """
+
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
         """Run an encoded query, and wait for up to `watch_s` while its result equals `unless`.
 

@@ -16,7 +16,7 @@ from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
 from raft_engine.api.pending_write import missing_quorum
 from raft_engine.common.threads import in_thread
-from raft_engine.errors import SessionExpired
+from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.problems import ProblemError
 from raft_engine.recipes import once
 from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
@@ -222,9 +222,21 @@ class RemoteCalls:
                 return await self._slow.reply(data, lambda: as_reply(self._machine.raft_outcome(data, members)), timeout_s)
             return self._for_client(await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s))
 
+    async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
+        machine, members = self._machine, members_of(self._raft)
+
+        def run(_machine: object) -> list[Reply]:
+            return [self._for_client(as_reply(machine.raft_outcome(data, members))) for data in queries]
+
+        with contextlib.suppress(Rejected, NotYetSupported):
+            if not any(_may_take_long(machine, data) for data in queries):
+                return await self._raft.read(run, timeout_s=timeout_s)
+        return None
+
     def _for_client(self, reply: Reply) -> Reply:
         """Omit the module of an error with plain calls, whose callers expect `RuntimeError` for foreign types."""
-        return msgspec.structs.replace(reply, origin="") if self._machine.raft_codec.state.keeps_plain_calls else reply
+        state = self._machine.raft_codec.state
+        return msgspec.structs.replace(reply, origin="") if reply.origin and state.keeps_plain_calls else reply
 
 
 @contextlib.contextmanager

@@ -194,7 +194,7 @@ class Replicated(ServedMachine):
         def __setattr__(self, name, value):  # noqa: ANN001, ANN204
             if name in self._raft_sets and type(value) is set and self.raft_state.is_recorded:
                 value = value if self.raft_state.keeps_plain_calls else SortedSet(value)
-            if self._raft_tracker and name not in self._raft_tracker.used:
+            if self._raft_tracker and name not in self._raft_tracker.used and name not in ("index", "applying_thread"):
                 self._raft_tracker.note_assignment(name)
             super().__setattr__(name, value)
 
@@ -414,7 +414,8 @@ class Replicated(ServedMachine):
         return BEFORE_LOG
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        self._raft_tracker = self.raft_state.tracker
+        if self._raft_tracker is None:
+            self._raft_tracker = self.raft_state.tracker
         try:
             return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
         except UnknownCall as error:
@@ -461,7 +462,8 @@ class Replicated(ServedMachine):
         typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
-        self._raft_has_run_plain |= not state.is_recorded
+        if not state.is_recorded:
+            self._raft_has_run_plain = True
         if state.code and state.programs.code and not what.is_built_in:
             self._raft_has_recomputed = state.code not in state.programs.code.values()
         is_exact = state.is_exact

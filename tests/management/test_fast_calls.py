@@ -53,6 +53,9 @@ class Echo:
 
     query = command
 
+    async def short_queries(self, *_):
+        return None
+
 
 class Client:
     """One connection, without a socket."""

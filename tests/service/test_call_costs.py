@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 from unittest.mock import Mock
 
+import httpx
 import pytest
 
 from raft_engine import AsyncShared
+from raft_engine.errors import Stopped
 from raft_engine.recipes.program import Program
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
@@ -37,3 +40,32 @@ async def test_a_member_does_not_watch_for_leadership_if_all_addresses_are_known
     monkeypatch.setattr(ServiceRaft, "on_leader_change", watch := Mock())
     await services.start()
     watch.assert_not_called()
+
+
+async def alone_and_together(raft, queries):
+    """Check that a batch answers each query as if it came alone. Return the statuses, and the batch's reads."""
+    calls = [{"data": base64.b64encode(data).decode()} for data in queries]
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(raft.management_app), base_url="http://127.0.0.1") as http:
+        alone = [await http.post("/v1/queries?wait=99s", json=call) for call in calls]
+        raft.read = Mock(wraps=raft.read)
+        together = (await http.post("/v1/queries/batch?wait=99s", json={"calls": calls})).json()["replies"]
+    assert together == [{"status": one.status_code, "result" if one.is_success else "problem": one.json()} for one in alone]
+    return [one.status_code for one in alone], [read.kwargs for read in raft.read.call_args_list].count({"timeout_s": 99})
+
+
+VALUES = [AsyncShared.encode("_counter_value", {"name": name}, now_ms=0) for name in "ab"]
+
+
+async def test_a_batch_of_short_queries_is_one_read(raft):
+    assert await alone_and_together(raft, VALUES) == ([200, 200], 1)
+
+
+@pytest.mark.parametrize("invalid", [b"?", AsyncShared.encode("_counter_value", {}, now_ms=0)])
+async def test_an_invalid_query_of_a_batch_fails_alone(raft, invalid):
+    statuses, _ = await alone_and_together(raft, [invalid, *VALUES])
+    assert [status == 200 for status in statuses] == [False, True, True]
+
+
+async def test_a_refused_read_fails_each_query_and_is_not_repeated(raft, monkeypatch):
+    monkeypatch.setattr(raft.forwarder, "until_readable", Mock(side_effect=Stopped("stopped")))
+    assert await alone_and_together(raft, VALUES) == ([503, 503], 1)

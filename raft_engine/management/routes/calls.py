@@ -10,8 +10,9 @@ from functools import partial
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
-from raft_engine.errors import Rejected, SessionExpired
+from raft_engine.errors import RaftError, Rejected, SessionExpired
 from raft_engine.management.access import Role
 from raft_engine.management.control import Application
 from raft_engine.management.convert import metrics_of
@@ -137,17 +138,27 @@ async def one_call(call: Call) -> Reply:
 )
 async def batch(call: Call) -> Reply:
     """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
-    application = _application(call)
+    application, calls = _application(call), call.body.calls
 
     async def item(body: CommandRequest | QueryRequest) -> BatchItem:
         try:
             call.context.check_expectation(body.expect)
             return BatchItem(200, await _carry_out(application, call, body))
         except Exception as error:  # noqa: BLE001 (each call fails alone)
-            problem, node = as_problem(error), call.context.node
-            return BatchItem(problem.status, problem=problem_body(problem, metrics_of(node), node.tls))
+            return _failed(call, error)
 
-    return json_reply(BatchReply(await asyncio.gather(*map(item, call.body.calls))))
+    if isinstance(call.body, QueryBatch) and not any(body.watch_ms or body.expect for body in calls):
+        try:  # this needs no task, timer and request to the engine for each query
+            if results := await application.short_queries([body.data for body in calls], call.wait_s):
+                return json_reply(BatchReply([BatchItem(200, CallReply(*astuple(result))) for result in results]))
+        except RaftError as error:
+            return json_reply(BatchReply([_failed(call, error)] * len(calls)))
+    return json_reply(BatchReply(await asyncio.gather(*map(item, calls))))
+
+
+def _failed(call: Call, error: Exception) -> BatchItem:
+    problem, node = as_problem(error), call.context.node
+    return BatchItem(problem.status, problem=problem_body(problem, metrics_of(node), node.tls))
 
 
 async def _carry_out(application: Application, call: Call, body: CommandRequest | QueryRequest) -> CallReply:
@@ -160,7 +171,7 @@ async def _carry_out(application: Application, call: Call, body: CommandRequest 
         raise ProblemError("rejected", str(error)) from error
     except SessionExpired as error:
         raise ProblemError("session_expired", str(error)) from error
-    return CallReply(result.value, result.error, result.text, result.origin)
+    return CallReply(*astuple(result))
 
 
 def _application(call: Call) -> Application:
