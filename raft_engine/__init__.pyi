@@ -49,6 +49,8 @@ from raft_engine.recipes.shared import AsyncShared as AsyncShared
 from raft_engine.recipes.shared import Shared as Shared
 from raft_engine.recipes.shared_state import Claim as Claim
 from raft_engine.recipes.styles import Awaited as Awaited
+from raft_engine.recipes.watching import Changes as Changes
+from raft_engine.recipes.watching import watch as watch
 from raft_engine.service.new_cluster import new_cluster as new_cluster
 from raft_engine.service.opening import open_raft as open_raft
 from raft_engine.storage.interface import LogRun as LogRun

@@ -110,7 +110,7 @@ LIMITS: Final = {
     ],
     "The library": [
         ("log entry of a custom state machine", size(entry.DATA_BYTES_MAX), "The write is refused."),
-        ("call through `connect`", size(reply.CALL_BYTES_MAX), "The call raises `Rejected`."),
+        ("call or watched value through `connect`", size(reply.CALL_BYTES_MAX), "The call raises `Rejected`."),
         (
             "requests that one event loop sends at a time through `connect`",
             str(endpoints.CALLS_MAX),
@@ -120,6 +120,11 @@ LIMITS: Final = {
             "calls that share one request",
             f"{reply.BATCH_CALLS_MAX}, of at most {size(endpoints.BATCHED_BYTES_MAX)} each",
             f"A larger call is sent alone. A call waits at most {batches.QUEUE_S * 1000:g} ms for a shared request.",
+        ),
+        (
+            "watches",
+            "about a tenth of a member's time, and one connection each",
+            "Changes arrive later. A connection beyond the node's limit is refused.",
         ),
         (
             "sessions of connected processes",

@@ -12,10 +12,12 @@ from raft_engine.recipes.replicated import NotYetSupported, Replicated, command,
 from raft_engine.recipes.shared import AsyncShared, Shared
 from raft_engine.recipes.shared_state import Claim, LockInfo
 from raft_engine.recipes.styles import Awaited
+from raft_engine.recipes.watching import Changes, watch
 
 __all__ = [
     "AsyncShared",
     "Awaited",
+    "Changes",
     "Claim",
     "LockBusy",
     "LockInfo",
@@ -27,6 +29,7 @@ __all__ = [
     "prepare_deploy",
     "query",
     "reset_time",
+    "watch",
     "while_leading",
 ]
 

@@ -149,6 +149,7 @@ class RemoteClient:
 
         async def send(query: bytes, limit_s: float) -> Reply:
             left_s = max(0.0, watch_until - time.monotonic())
+            query = request.data if left_s else query  # a member holds back no reply to a query with a ticket
             body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
             endpoints = self._process.get().endpoints
             post = functools.partial(endpoints.post, "/v1/queries", body, limit_s, left_s, request.plain, stay_until)

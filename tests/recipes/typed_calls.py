@@ -5,7 +5,7 @@
 from dataclasses import dataclass
 from typing import assert_type
 
-from raft_engine import AsyncShared, Awaited, Claim, Shared, command, connect, query, sync
+from raft_engine import AsyncShared, Awaited, Claim, Shared, command, connect, query, sync, watch
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.testing.replicated import in_memory
 
@@ -49,6 +49,12 @@ def blocking() -> int:
     assert_type(theatre.set("seen").items(), set[str | int])
     with theatre.lock("nightly") as lock:
         assert_type(lock.inspect().holder, str | None)
+    for count in watch(theatre.count):
+        assert_type(count, int)
+    assert_type(next(watch(theatre.lock("nightly").inspect)).holder, str | None)
+    watch(theatre.dict("names").get, "a", default=1).close()
+    watch(theatre.count, 1)  # wrong
+    watch(theatre.dict("names").get, 1)  # wrong
     theatre.book(1)  # wrong
     theatre.book("1A", 1)  # wrong
     theatre.cancel()  # wrong
@@ -69,6 +75,10 @@ async def awaited() -> int:
     await connect(Theatre, "http://127.0.0.1:9101").book("1A")
     async with theatre.lock("nightly") as lock:
         assert_type(await lock.revoke(), bool)
+    async for count in watch(theatre.count):
+        assert_type(count, int)
+    assert_type(await anext(watch(theatre.set("seen").items)), set[str | int])
+    watch(theatre.dict("names").get)  # wrong
     await theatre.book(1)  # wrong
     theatre.book("1A")  # wrong
     theatre.counter("hits").add()  # wrong

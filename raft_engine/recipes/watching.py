@@ -1,0 +1,191 @@
+"""`watch`: iterates over the values of a query or a shared item as they change.
+
+Each step is a long poll that begins with a linearizable read, and nothing is fetched ahead. So a
+value is never older than the previous value or the caller's own writes, whichever member answers.
+"""
+
+# ruff: noqa: SLF001 (the queries of Shared are private, because a subclass may have any public name)
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import math
+from collections.abc import Callable, Coroutine, Hashable
+from concurrent.futures import Future
+from typing import Any, Final, Generic, Self, cast, overload
+
+from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
+from raft_engine.recipes.calls import Query
+from raft_engine.recipes.codec import Request
+from raft_engine.recipes.locks import SharedLock
+from raft_engine.recipes.member import decoding
+from raft_engine.recipes.queues import SharedQueue
+from raft_engine.recipes.shared import Shared, SharedCounter, SharedDict, SharedSet
+from raft_engine.recipes.styles import P, R
+from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
+from raft_engine.recipes.waiting import Watcher
+from raft_engine.types.reply import Reply
+
+POLL_S: Final = 5.0
+"""The longest time between two confirmations by a quorum that the value is current."""
+_QUERIES: Final[dict[object, Query[..., Any]]] = {
+    SharedCounter.value: Shared._counter_value,
+    SharedDict.get: Shared._dict_get,
+    SharedDict.items: Shared._dict_items,
+    SharedSet.items: Shared._set_items,
+    SharedQueue.size: Shared._queue_size,
+    SharedQueue.claimed: Shared._queue_claimed,
+    SharedLock.inspect: Shared._lock_info,
+}
+
+
+@overload
+def watch(read: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
+@overload
+def watch(read: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Changes[R]: ...
+def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
+    """Return an iterator over the current result of `read(*args, **kwargs)`, and then its changes.
+
+    The query runs again only after an entry was applied, so it must depend on the state alone.
+    Members before 0.5.0 answer a watch too, but they also run its query while nothing is written.
+    Each member times a lock itself, so after a change of member an expired holder may briefly reappear.
+    To follow the leader, use `Raft.leader_changes`.
+
+    Args:
+        read: A `@query` method of a member's or a client's object, or a reading method of a shared
+            item: `value`, `get`, `items`, `size`, `claimed` or `inspect`.
+        *args: The arguments of `read`.
+        **kwargs: Its keyword arguments.
+
+    Returns:
+        The iterator. It sends nothing until it is asked for a value.
+
+    Raises:
+        TypeError: `read` is a command or another function, or does not take these arguments.
+        Rejected: An argument does not fit its annotation.
+        RuntimeError: The caller is a command or a query.
+    """
+    if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
+        app = cast("Any", read.func).__self__
+        request = Request(app.raft_codec, query, query.arguments(app, read.args[1:] + args, read.keywords | kwargs))
+    elif query := _QUERIES.get(getattr(read, "__func__", None)):
+        app, arguments = read.__self__._shared, inspect.signature(read).bind(*args, **kwargs).arguments
+        default = arguments.pop("default", None)
+        request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments})
+        if query is Shared._dict_get:
+            request.then = lambda found: found[0] if found else default
+    else:
+        example = 'watch(shop.stock, "apples") or watch(shared.counter("hits").value)'
+        raise TypeError(f"watch takes a query or a shared item's reading method, not a command or a result; write {example}")
+    if app.raft_is_inside:
+        raise RuntimeError("a command or query cannot watch, because the state does not change while it runs")
+    return Changes(app.raft_client, request)
+
+
+class Changes(Generic[R]):
+    """The iterator that `watch` returns, for one task or thread at a time.
+
+    Use `async for` if the object's calls are awaited, and otherwise `for`. A step raises what a call
+    of the query would raise, such as the query's own exception, `AccessDenied`, or `ForwardToLeader`
+    after an outage. After an exception or a cancellation, you can continue with the same iterator.
+    It holds nothing between two steps, so it does not need to be closed.
+    """
+
+    def __init__(self, client: Watcher, request: Request) -> None:
+        self._client = client
+        self._request = request
+        self._encoded: bytes | None = None
+        self._content: Hashable = None
+        self._is_closed = False
+        self._signal: Signal | None = None
+        """Wakes the step that is in progress."""
+
+    def close(self) -> None:
+        """End the iteration, even while it waits for a change. Any thread may call this method."""
+        self._is_closed = True
+        if signal := self._signal:
+            signal.set()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __aiter__(self) -> Self:
+        return self
+
+    def __next__(self) -> R:
+        if self._client.style is AWAITED:
+            raise TypeError("the calls of this object are awaited, so iterate over its watch with async for")
+        try:
+            return BLOCKING.run(self._step())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    async def __anext__(self) -> R:
+        if self._client.style is BLOCKING:
+            raise TypeError("the calls of this object block, so iterate over its watch with for, not async for")
+        return await self._step()
+
+    async def _step(self) -> R:
+        if self._signal is not None:
+            raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
+        try:
+            self._signal = self._client.style.signal()
+            while not self._is_closed and (reply := await self._reply(self._signal)) is not None:
+                if reply.value != self._encoded:
+                    decode = functools.partial(self._decode, reply)
+                    value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
+                    self._encoded = reply.value
+                    if content != self._content:
+                        self._content = content
+                        return value
+            raise StopAsyncIteration
+        finally:
+            self._signal = None
+
+    async def _reply(self, signal: Signal) -> Reply | None:
+        """Return the reply to one request, or None after `close`.
+
+        A long poll runs in the background, because `close` could not interrupt a blocking request.
+        """
+        style, unless = self._client.style, self._encoded
+        if unless is None:
+            return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
+        reply: Future[Reply] = Future()
+
+        async def poll() -> None:
+            try:
+                reply.set_result(await style.result(self._client.watch(self._request, unless, POLL_S)))
+            except BaseException as error:  # noqa: BLE001 (raised in the caller)
+                reply.set_exception(error)
+            signal.set()
+
+        polling = style.start(poll(), "raft-watch")
+        try:
+            await signal.wait(math.inf)
+        finally:
+            if isinstance(polling, asyncio.Task):
+                polling.cancel()
+        return None if self._is_closed else reply.result()
+
+    def _decode(self, reply: Reply) -> tuple[R, Hashable]:
+        value = self._request.finish(reply)
+        try:
+            return value, _content_of(value)
+        except RecursionError:  # the value contains itself, or is very deep
+            return value, reply.value
+
+
+def _content_of(value: Any) -> Hashable:
+    """Return an immutable copy of a value's data, by which a change is told from a repeat.
+
+    Encodings of one value differ between members. `==` fails for NaN and for objects without
+    `__eq__`, and an application's `__eq__` may ignore the field that has changed.
+    """
+    cls: type = type(value)
+    if cls in SCALARS:
+        return rank(value)
+    if cls is dict:
+        return frozenset(map(_content_of, value.items()))
+    kind = kind_of(cls)
+    return repr(value) if kind is None else (cls, _content_of(fields_of(value)), *map(_content_of, kind.parts(value)))
