@@ -21,6 +21,7 @@ import msgspec
 from raft_engine.common.certificate_path import CertificatePath, path_in_use
 from raft_engine.common.certificates import Certificate, has_signed, read_certificates, utc
 from raft_engine.common.pem import is_regular, why_no_certificate, why_no_key
+from raft_engine.common.text import UnreadableTextError
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The CA bundle of a whole system needs a quarter of this size."""
@@ -35,14 +36,10 @@ _NAME_CHARACTERS_MAX: Final = 220
 """A DNS name has at most 253 characters, and `node-ID.` comes before the domain."""
 
 
-class TlsFileError(ValueError):
+class TlsFileError(UnreadableTextError):
     """A certificate or key cannot be used. `str()` names the file and the problem, `hint` the
     remedy.
     """
-
-    def __init__(self, message: str, hint: str) -> None:
-        super().__init__(message)
-        self.hint = hint
 
 
 class Credentials(msgspec.Struct, frozen=True):

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from raft_engine.common import text as common
 from raft_engine.common.quantities import human_bytes
-from raft_engine.common.tls import TlsFileError
 from raftctl.advice import Hint
 from raftctl.errors import CtlError, usage
 
@@ -79,7 +78,7 @@ def as_config_error() -> Iterator[None]:
     """
     try:
         yield
-    except (common.UnreadableTextError, TlsFileError) as error:
+    except common.UnreadableTextError as error:
         raise CtlError("config", str(error), hint=error.hint) from error
 
 
