@@ -228,17 +228,17 @@ class State:
 
     @property
     def is_exact(self) -> bool:
-        return self.version >= EXACT
+        return self.versions.get(CLUSTER, 0) >= EXACT  # each call asks often, and `version` would double the cost
 
     @property
     def is_recorded(self) -> bool:
-        return self.version >= RECORDED
+        return self.versions.get(CLUSTER, 0) >= RECORDED
 
     @property
     def keeps_plain_calls(self) -> bool:
         """Whether calls, queries and locks behave as they did before 0.4.0."""
         if self.is_recorded:
-            return self.version >= TRACKED and self.versions.get(CALLS) == PLAIN_VERSION
+            return self.versions.get(CALLS) == PLAIN_VERSION and self.version >= TRACKED
         return CALLS in self.versions or any(key < 0 and known < RECORDED for key, known in self.versions.copy().items())
 
     def all_know(self, version: int, members: Collection[int]) -> bool:
@@ -286,7 +286,7 @@ class State:
     @property
     def program(self) -> Program:
         """The description of this version of the class, in the form that the cluster uses."""
-        return self.full_program if self.version >= TRACKED else self.interface
+        return self.full_program if self.versions.get(CLUSTER, 0) >= TRACKED else self.interface
 
     def renamed(self, shape: Shape) -> Any:
         """Return the class that has replaced a class of a recorded program, or None."""

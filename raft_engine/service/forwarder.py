@@ -38,10 +38,11 @@ class _Attempt:
 
     Attributes:
         is_sent: Whether a leader may have accepted the write.
+        is_checked: Whether the data has been checked. A leader checks it when it submits the write.
         trouble: Why the last attempt failed.
     """
 
-    is_sent = False
+    is_sent = is_checked = False
     trouble: RaftError | None = None
 
 
@@ -92,12 +93,15 @@ class Forwarder:
         while True:
             try:
                 seen = outline_of(self.raft)
-                if seen.leader is None:  # submit nothing, so that a timeout leaves no doubt
-                    self.raft._check_running()  # noqa: SLF001 (not for applications)
-                    raise self.no_leader("no leader is known")
                 if seen.leader == self.raft.node_id:
                     attempt.is_sent = True
                     return await Raft.client_write(self.raft, data, timeout_s=None)
+                if not attempt.is_checked:
+                    self.raft._check_data(data)  # noqa: SLF001 (not for applications)
+                    attempt.is_checked = True
+                if seen.leader is None:  # submit nothing, so that a timeout leaves no doubt
+                    self.raft._check_running()  # noqa: SLF001 (not for applications)
+                    raise self.no_leader("no leader is known")
                 check_in_service(seen)  # the result would come from this node's state machine
                 return await self._pass_on(_address_of_leader(seen), data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:

@@ -137,7 +137,6 @@ class ServiceRaft(Raft):
         """Write on any node, from any loop."""
         if not self._home.is_current:
             return await self._home.run(lambda: self._write_anywhere(data, timeout_s))
-        self._check_data(data)
         return await self.forwarder.write(data, timeout_s)
 
     async def _hand_over(self, data: bytes, timeout_s: float | None) -> WriteOutcome:

@@ -33,6 +33,13 @@ async def test_a_leader_neither_prepares_to_forward_nor_compares_programs_again(
     assert await raft.state_machine.counter("a").add(1) == 3
 
 
+async def test_a_leader_checks_a_write_once(started):
+    raft = await (await started(1)).leader()
+    raft._check = Mock()
+    await raft.client_write(b"1", forward=True)
+    raft._check.assert_called_once()
+
+
 async def test_a_member_does_not_watch_for_leadership_if_all_addresses_are_known(started, monkeypatch):
     services = await started(1)
     await services.leader()
