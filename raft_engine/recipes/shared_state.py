@@ -142,9 +142,9 @@ class SharedState(Replicated):
     queues: Queues
     locks: Locks
 
-    def raft_watch_lock(self, name: str, owner: str, known: str | None = None) -> Watch:
+    def raft_watch_lock(self, name: str, owner: str, known: str = "") -> Watch:
         request = Request(self.raft_codec, SharedState._lock_turn, {"name": name, "owner": owner})
-        return Watch(self.raft_client, request, None if known is None else self.raft_codec.encode_result(known))
+        return Watch(self.raft_client, request, self.raft_codec.encode_result(known))
 
     def raft_watch_queue(self, name: str, *, with_claims: bool) -> Watch:
         return Watch(

@@ -81,7 +81,7 @@ async def test_a_waiter_that_overtook_another_reads_its_grant_or_else_asks(fate,
     job.client.plan("_lock_wait", Fate(request_s=STEP))
     job.client.plan("watch", PROMPT, PROMPT, fate)
     await visits(job, 2)
-    assert [0] * asks == [sent.arguments["expired"] for sent in job.client.sent if sent.name == "_lock_wait"]
+    assert [0] * asks == [sent.arguments["expired"] for sent in job.client.sent if "expired" in sent.arguments]
 
 
 @in_virtual_time

@@ -115,7 +115,7 @@ def test_only_a_waiter_that_reads_grants_gets_one(shared):
 
 def test_a_waiter_that_reads_grants_is_told_that_it_has_lost_its_place(shared, monkeypatch):
     monkeypatch.setattr(Shared, "has_sessions", True)
-    line_up(shared, "a.1")
+    line_up(shared, "a.1", "c.1g")
     assert Turn(must_ask=True) == shared._lock_turn("job", "b.1g")
 
 
