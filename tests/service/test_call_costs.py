@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from unittest.mock import Mock
 
 import httpx
 import pytest
 
-from raft_engine import AsyncShared
+from raft_engine import AsyncShared, Shared, connect, sync
 from raft_engine.errors import Stopped
+from raft_engine.management.http.parser import ParsingConnection
 from raft_engine.recipes.program import Program
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
@@ -31,6 +33,17 @@ async def raft(started):
 async def test_a_leader_neither_prepares_to_forward_nor_compares_programs_again(raft, monkeypatch, owner, name):
     monkeypatch.setattr(owner, name, Mock(side_effect=AssertionError))
     assert await raft.state_machine.counter("a").add(1) == 3
+
+
+async def test_the_requests_of_connect_take_the_fast_path(started, monkeypatch):
+    services = await started(1, AsyncShared)
+    monkeypatch.setattr(ParsingConnection, "_feed", parse := Mock(side_effect=AssertionError))
+    counter = connect(AsyncShared, services.url(1, ""), timeout_s=60).counter("a")
+    await asyncio.gather(*(counter.add(1) for _ in range(4)))
+    assert await counter.value() == 4
+    blocking = sync.connect(Shared, services.url(1, ""), timeout_s=60).counter("a")
+    assert await asyncio.to_thread(blocking.add, 1) == 5
+    parse.assert_not_called()
 
 
 async def test_a_leader_checks_a_write_once(started):
