@@ -146,9 +146,7 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     raft = host.handle
     for alarm in differing_addresses(raft.metrics(), members):
         logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
-    # Watching for leadership computes the metrics every few milliseconds under load, so do it only if needed.
-    complete = {member for member, known in raft.metrics().membership.membership.nodes.items() if known.management}
-    if any(address.management for member, address in members.items() if member not in complete):
+    if any(address.management for address in members.values()):
         secured = {member: node.tls.secured(address) for member, address in members.items()}
         raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), lambda _term: None)
     return raft
