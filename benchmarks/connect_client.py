@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 VALUE = "v" * 20
+WARM_UP_CALLS = 20
 QUIET_CPU_S = 0.05
 """All waiters have queued once the process uses less CPU time than this in a second."""
 
@@ -91,7 +92,8 @@ def in_threads(client: Ours | Kazoo, action: str, callers: int, seconds: float) 
         return count
 
     once: Callable[[int], None] = lock_and_release if action in {"lock", "pass"} else getattr(client, action)
-    once(0)
+    for _ in range(WARM_UP_CALLS):
+        once(0)
     with ThreadPoolExecutor(callers) as pool:
         if action != "pass":
             begun = start()
@@ -120,7 +122,8 @@ async def in_tasks(endpoints: str, action: str, callers: int, seconds: float) ->
             count += 1
         return count
 
-    await items.set("k0", VALUE)
+    for _ in range(WARM_UP_CALLS):
+        await items.set("k0", VALUE)
     begun = start()
     return sum(await asyncio.gather(*(repeat(f"k{caller}") for caller in range(callers)))), begun
 
