@@ -321,8 +321,9 @@ class EngineLoop:
         return ticket
 
     def announce_commit(self) -> None:
-        """Tell the followers the commit index at the end of this pass."""
+        """Tell the followers the commit index at the end of this pass, or in a pass of its own."""
         self._announces = True
+        self._wake()
 
     def withdraw(self, ticket: Ticket) -> bool:
         """Drop a ticket whose wait is over. Return whether the ticket belongs to a write that was

@@ -30,6 +30,10 @@ RETRY_S = 0.05
 """The time between two attempts, a fraction of an election timeout. A change of leader ends the
 wait early.
 """
+ANNOUNCE_S = 0.002
+"""A leader reports a commit after this time, unless its next write carries the news. Otherwise a
+caller that waits at a follower would wake only with the next heartbeat.
+"""
 _NOT_DONE = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED})
 
 
@@ -61,6 +65,7 @@ class Forwarder:
     def __post_init__(self) -> None:
         self._connection: ForwardingConnection | None = None
         self._connecting = asyncio.Lock()
+        self._announcing: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
         if self._connection is not None:
@@ -95,7 +100,7 @@ class Forwarder:
                 seen = outline_of(self.raft)
                 if seen.leader == self.raft.node_id:
                     attempt.is_sent = True
-                    return await Raft.client_write(self.raft, data, timeout_s=None)
+                    return await self._write_here(data)
                 if not attempt.is_checked:
                     self.raft._check_data(data)  # noqa: SLF001 (not for applications)
                     attempt.is_checked = True
@@ -109,6 +114,18 @@ class Forwarder:
                 if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self.is_closed()):
                     raise
             await self.raft.wait_change(self.raft.version, RETRY_S)
+
+    async def _write_here(self, data: bytes) -> WriteOutcome:
+        if self._announcing is not None:
+            self._announcing.cancel()
+            self._announcing = None
+        outcome = await Raft.client_write(self.raft, data, timeout_s=None)
+        self._announcing = self._announcing or asyncio.get_running_loop().call_later(ANNOUNCE_S, self._announce)
+        return outcome
+
+    def _announce(self) -> None:
+        self._announcing = None
+        self.raft._loop.announce_commit()  # noqa: SLF001 (not for applications)
 
     async def _pass_on(self, address: str, data: bytes, attempt: _Attempt) -> WriteOutcome:
         """Forward a write to the leader.

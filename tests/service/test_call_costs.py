@@ -13,7 +13,7 @@ from raft_engine import AsyncShared, Shared, connect, sync
 from raft_engine.errors import Stopped
 from raft_engine.management.http.parser import ParsingConnection
 from raft_engine.recipes.program import Program
-from raft_engine.service.handle import ServiceRaft
+from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.service.local_results import LocalResults
 from tests.polling import until
 
@@ -53,13 +53,12 @@ async def test_a_leader_checks_a_write_once(started):
     raft._check.assert_called_once()
 
 
-async def test_a_member_does_not_watch_for_leadership_if_all_addresses_are_known(started, monkeypatch):
-    services = await started(1)
-    await services.leader()
-    await services.stop()
-    monkeypatch.setattr(ServiceRaft, "on_leader_change", watch := Mock())
-    await services.start()
-    watch.assert_not_called()
+async def test_a_leader_announces_the_commit_of_its_last_call(raft, monkeypatch):
+    announced = []
+    monkeypatch.setattr(Dispatcher, "announce_commit", lambda dispatcher: announced.append(dispatcher._committed))
+    before = raft.metrics().applied.index
+    await raft.state_machine.counter("a").add(1)
+    await until(lambda: max(announced, default=0) > before)
 
 
 async def alone_and_together(raft, queries):
