@@ -15,7 +15,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import uvicorn
 import uvloop
+from starlette.routing import Mount, Router
 
 from raft_engine import ConfigError, connect, sync
 from raft_engine.api.call_style import AWAITED, BLOCKING
@@ -252,6 +254,22 @@ async def test_a_certificate_that_is_refused_after_the_handshake_is_explained(tm
         add = kind(Shared, server.url.replace("http", "https"), ca_file=authority.file, timeout_s=120).counter("n").add
         with pytest.raises(TransportError, match="cert_file"):
             await (add() if kind is connect else asyncio.to_thread(add))
+
+
+async def test_a_mounted_endpoint(tmp_path):
+    services = Services(tmp_path, 1, Shared)
+    await services.start()
+    app = Router([Mount("/raft", services.rafts[1].management_app)])
+    host = uvicorn.Server(uvicorn.Config(app, lifespan="off", ws="none", log_config=None))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, running = f"http://127.0.0.1:{listener.getsockname()[1]}/raft", asyncio.create_task(host.serve([listener]))
+        try:
+            assert await connect(Shared, url, timeout_s=120).counter("n").add() == 1
+            assert await asyncio.to_thread(sync.connect(Shared, url, timeout_s=120).counter("n").add) == 2
+        finally:
+            host.should_exit = True
+            await running
+            await services.stop()
 
 
 AWAITED_ADD = "add = raft_engine.connect(Shared, URL, timeout_s=120).counter('n').add\n"
