@@ -19,7 +19,6 @@ PAGE: Final = Path("docs/http-api.md")
 EXAMPLES: Final = {
     "GET /v1/events": "-N $NODE/v1/events",
     "POST /v1/trigger/elect": "--json '{\"pre_vote\": true}' $NODE/v1/trigger/elect",
-    "POST /v1/trigger/purge-log": "--json '{\"upto\": 1200}' $NODE/v1/trigger/purge-log",
     "POST /v1/trigger/transfer-leader": "--json '{\"to\": 2}' $NODE/v1/trigger/transfer-leader",
     "POST /v1/trigger/allow-next-revert": '--json \'{"to": 3, "ttl_ms": 600000}\' $NODE/v1/trigger/allow-next-revert',
     "POST /v1/init": '--json \'{"members": {"1": {"raft": "10.0.0.1:7101", "management": "http://10.0.0.1:9101"}}}\' $NODE/v1/init',
@@ -32,13 +31,9 @@ EXAMPLES: Final = {
     "POST /v1/membership/learners": '--json \'{"id": 4, "raft": "10.0.0.4:7101", '
     '"management": "http://10.0.0.4:9101"}\' $NODE/v1/membership/learners',
     "POST /v1/membership/voters": '--json \'{"add": [4], "remove": [3]}\' $NODE/v1/membership/voters',
-    "PUT /v1/kv/{key}": "-X PUT --data-binary hello $NODE/v1/kv/greeting",
-    "GET /v1/kv": '"$NODE/v1/kv?prefix=gr&limit=10"',
     "DELETE /v1/kv": '-X DELETE "$NODE/v1/kv?prefix=sessions/&upto_revision=1200"',
-    "POST /v1/kv": '--json \'{"ops": [{"op": "check", "key": "a", "revision": 4}, '
-    '{"op": "put", "key": "b", "value_base64": "eA=="}]}\' $NODE/v1/kv',
 }
-"""What follows `curl -s` in the examples. A route that is called like its neighbour has none."""
+"""What follows `curl -s` in the examples. A route has none if it is called like its neighbour, or is shown elsewhere."""
 _COMMON_FIELDS: Final = ("expect",)
 _COMMON_PARAMETERS: Final = ("expect", "forward", "Idempotency-Key", "wait")
 """Of requests that change something; described once, above the routes."""
@@ -66,13 +61,11 @@ def page() -> str:
         if one["in"] == "query" and one["name"] not in _COMMON_PARAMETERS
     }
     routes = "\n".join(line for name, each in operations.items() for line in _route(name, each, schemas, common))
-    explained = {"Problem", *re.findall(r"\w+", routes)}
-    named = _named_schemas(operations.values(), schemas)
+    named = sorted({"Problem", *re.findall(r"\w+", routes)} & schemas.keys())
     blocks = {
         "queries": "\n".join(f"- `{name}`: {text}" for name, text in sorted(queries)),
         "routes": routes,
-        "replies": "\n".join(line for name in named if name in explained for line in _body(name, schemas[name])),
-        "parts": "\n".join(f"- **{name}** `{{{_fields(schemas[name])}}}`" for name in named if name not in explained),
+        "replies": "\n".join(line for name in named for line in _body(name, schemas[name])),
         "errors": "\n".join(_errors(common)),
     }
     return filled(PAGE, blocks)
@@ -131,22 +124,6 @@ def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, 
 def _content(message: Mapping[str, Any]) -> str:
     ((media, content),) = message["content"].items()
     return f"`{_type(content['schema'])}`" if content["schema"] else f"`{media}`"
-
-
-def _named_schemas(operations: Iterable[Mapping[str, Any]], schemas: Mapping[str, Any]) -> list[str]:
-    """Return the schemas that replies and the fields of requests refer to, directly or not, in order of their names."""
-    found: set[str] = set()
-    waiting = []
-    for operation in operations:
-        waiting += operation["responses"].values()
-        for content in operation.get("requestBody", {}).get("content", {}).values():
-            if content["schema"]:
-                waiting.append(_own_fields(schemas[_type(content["schema"])]))
-    while waiting:
-        names = set(re.findall(r"'#/components/schemas/(\w+)'", str(waiting.pop()))) - found
-        found |= names
-        waiting += [schemas[name] for name in names]
-    return sorted(found)
 
 
 def _body(name: str, schema: Mapping[str, Any]) -> Iterator[str]:

@@ -24,7 +24,7 @@ _CLI_HEAD: Final = """\
 
 <!-- make fix writes this page from the program. -->
 
-This page lists every command with its arguments, in their order, and its options. [Scripting](scripting.md) has the
+This page lists all commands. For an example, add `--help` to a command. [Scripting](scripting.md) has the
 [exit codes](scripting.md#exit-codes) and the confirmations, and [JSON output](json.md) has the fields.
 
 """

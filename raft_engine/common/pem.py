@@ -1,6 +1,9 @@
 """Finds the certificates in a file as programs and editors write it, or says what the file holds
 instead.
 
+The certificates of a chain may come in any order. A file may be indented, lack line breaks, or be
+encoded as UTF-16.
+
 Source: RFC 7468.
 """
 

@@ -2,6 +2,11 @@
 
 A line is `role name sha256:HEX` for a token, or `role name cert:DNS-NAME` for a client with a
 certificate; `#` begins a comment, also after a line.
+
+`GET /v1/settings/compare` uses the *tag* of a tokens file, which is the SHA-256 in hex of the file's
+distinct lines. For the tag, comments are removed, words are separated by single spaces, and the third
+word is in lower case. The lines are then sorted and joined by line feeds.
+
 Source: docs/internals/formats.md.
 """
 

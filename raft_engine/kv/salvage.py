@@ -4,6 +4,12 @@ The checksums of pages are ignored, so that a flipped bit costs one key and not 
 row counts as intact if its own checksum matches. The table and its index are each read from both
 ends. Where the table cannot be walked, the index leads to the rows behind the damage, and gives the
 names of the keys that are lost.
+
+A flipped bit in the header of a page can cost several keys. At most 512 KiB of names are listed, and a
+key whose name is damaged is only counted. The later entries of the log are applied, so a later write
+restores a damaged key. If a full snapshot and the log have the same writes as the database,
+`--skip-damaged` reads those instead, and nothing is left out.
+
 Described in docs/disaster.md.
 """
 

@@ -2,6 +2,10 @@
 
 `logging.handlers.QueueHandler` limits the number of records instead of their size, drops the newest
 records, and its listener cannot be stopped while it is blocked.
+
+The handler queues up to 4 MiB of lines, and then drops the oldest ones. Their number appears in the log
+and in the metric `raft_log_lines_dropped_total`. Before the node exits, it waits up to 2 seconds for the
+reader.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Reads the key-value store without blocking the event loop for a disk, as this would delay
 heartbeats.
+
+Until the disk is known to be slow or stalled, single keys are read on the event loop, which saves a
+change of threads. If such a read is the first call to hang, the whole node falls silent, and the others
+elect a leader.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ the whole.
 A backup is written and read sequentially in one pass, so it may come through a pipe. Only one chunk
 of the snapshot is in memory.
 The checksum after the data follows etcd's `snapshot save`.
+
+Only `raft-engine backup` writes `committed` and `term_ends`, the latter for the latest 1,000 terms. The
+id of its snapshot begins with `offline-`. `left_out` has the `count` of the damaged keys, and their
+known names in base64. `program` names the program that wrote the backup.
 """
 
 from __future__ import annotations

@@ -1,5 +1,14 @@
 """Keeps disk space free for the log during bulk work: a snapshot transfer, a backup, a view or a
 conversion.
+
+- A file for bulk work is written only if 32 MiB stay free, or the size of the file if that is less.
+- If the write-ahead log exceeds 256 MiB or a quarter of the remaining space, a transfer or a backup
+  continues from a temporary copy, provided that the copy fits.
+- If the free space falls below the size of the write-ahead log plus 32 MiB, the node cancels all bulk
+  work that reads the store, and empties the write-ahead log.
+- A leader that has no space for a full snapshot logs that, and tries again after up to a minute.
+- The alarm `wal_held` is raised after one of the node's own reads has lasted 15 minutes. For a read by
+  another process, 10 seconds are enough once the write-ahead log has 32 MiB.
 """
 
 from __future__ import annotations

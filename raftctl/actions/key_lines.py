@@ -9,6 +9,12 @@ input may be a pipe, and may be larger than memory. The format is described in d
 
 The first line of an export has one tab before its closing brace, and the last line has two. If the
 export has only one line, that line has three tabs.
+
+Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
+order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
+field, the base64 form is used. The lines of `kv list -o jsonl` are accepted too, and their `revision` is
+ignored. Any other field is an error, and so is a key with two different values. A line has at most
+8,388,608 characters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Rules of `raftctl doctor` about tokens and settings, which each node reads from its own files."""
+"""Rules of `raftctl doctor` about tokens and settings, which each node reads from its own files.
+
+A difference in the tokens, `tls.refuse`, `tls.domain` or `tls.accept_expired` is a warning. Any other
+difference is only `info`. Host names are not compared, because one machine may have several.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,14 @@
 """The health of a cluster: several checks, each with what was measured. The worst check decides.
 
 The result includes the failure tolerance. The module does no I/O: its input is an observation.
+
+- `health` counts a node that does not answer raftctl towards the quorum if it has answered the leader
+  within half an election timeout.
+- While the leader is stalled, `health` and `doctor` exit with code 11. Leaders before 0.5.0 and etcd do
+  not measure progress, so raftctl watches a lagging member for up to 3 s.
+- If a follower has the alarm `disk_stalled` and lacks an entry, raftctl counts the follower as stalled
+  at once. The status page and the metrics do so only after `stall_timeout_ms`.
+
 Source: docs/observing.md.
 """
 

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Iterator
 from typing import Any
 
 from raftctl.cli.exit_codes import EXIT_CODES
-from raftctl.command_table import COMMANDS, PANELS, PREFERRED, example_of
+from raftctl.command_table import COMMANDS, PANELS, PREFERRED, example_of, panel_of
 from raftctl.commands.options import GLOBAL_PANEL
 from raftctl.deadline import timeout_meaning_of
 from raftctl.output.document import FORMER_NAMES
@@ -96,7 +96,7 @@ def _command(name: str, command: Any, context: Any, of_group: Container[tuple[st
     if timeout := own_timeout(command):
         options.append(("--timeout TIME", timeout))
     yield from _listed([*help_records(command, context, "argument"), *options])
-    if " -" in example_of(name):  # An example without options would only repeat the arguments.
+    if panel_of(name.partition(" ")[0]) == "Main" and " -" in example_of(name):  # The guides show the other commands.
         yield from [f"Example: `{example_of(name)}`", ""]
 
 

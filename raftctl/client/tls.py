@@ -1,5 +1,9 @@
 """TLS of requests: the CAs that raftctl trusts, its own certificate, and why a handshake failed.
 
+`RAFTCTL_CACERT`, `RAFTCTL_CERT` and `RAFTCTL_KEY` may be meant for another cluster. If all endpoints are
+written with `http://` and the nodes have no TLS, raftctl prints a warning and connects over http, but
+does not send your token.
+
 Source: docs/security.md (errors).
 """
 

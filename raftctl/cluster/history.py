@@ -7,6 +7,9 @@ time that was recorded; `clock_conflicts` says where those times contradict each
 
 raftctl sends the typed command with each request, followed by an invocation id that is the same for all
 requests of that command, so that the requests become one event.
+
+`history` warns if recorded times contradict each other by more than 5 seconds.
+
 Source: docs/security.md (the audit log).
 """
 

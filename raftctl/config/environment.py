@@ -15,7 +15,7 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "ENDPOINT": ("of the context", "As `--endpoint`; several are separated by commas or spaces."),
     "ENGINE": ("raft", "As `--engine`, for endpoints without a context."),
     "USER": ("of the context", "As `--user`."),
-    "PASSWORD": ("", "The password of that user itself. `--password-file` takes precedence."),
+    "PASSWORD": ("", "The password of the etcd user. `--password-file` takes precedence."),
     "PASSWORD_FILE": ("of the context", "As `--password-file`."),
     "TOKEN": ("", "The bearer token itself. `--token-file` takes precedence."),
     "TOKEN_FILE": ("of the context", "As `--token-file`."),

@@ -67,7 +67,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     token_file: str | None = None
     """File with the bearer token."""
     cacert: str | None = None
-    """Certificate CA of the nodes."""
+    """CA certificate of the nodes."""
     cert: str | None = None
     """Certificate of this client."""
     key: str | None = None

@@ -1,6 +1,10 @@
 """Chooses the certificate directory of a command, so that no command changes another cluster's credentials.
 
 No node is asked, because credentials must be repairable while the nodes are down or refuse them.
+
+A context's directory is recognised by its CA. Without TLS, the cluster's name or the user's token is
+used instead.
+
 Source: docs/configuration.md (which cluster a command changes).
 """
 

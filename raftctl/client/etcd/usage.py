@@ -1,5 +1,9 @@
 """Counts the keys of etcd and their bytes by prefix, in pages.
 
+For the table of prefixes, raftctl reads the values of one member for a second. With `-o wide` or
+`--timeout`, or if the database is nearly full, it reads for half of the timeout. After that it estimates
+the sizes, and marks them `about`.
+
 Source: `RangeRequest` in etcd's rpc.proto; the layout of `/registry` in Kubernetes' API server.
 """
 
