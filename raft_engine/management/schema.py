@@ -416,7 +416,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         scrub: The result of the last scrub. The field is null before the first scrub.
         excluded: The code of the alarm that excludes this node from every quorum.
             The field is null if there is no such alarm.
-        snapshot_is_point: Whether the newest snapshot has no copy of the data.
+        snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store has none.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: On the leader, how long the oldest entry that each member has not stored has
@@ -522,7 +522,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     incarnation, are reached by their leader, and are not recovering, excluded or stalled.
     `failure_tolerance` is how many of them may fail.
 
-    During a joint change the numbers are those of the voter set with fewer reserves.
+    During a joint change the numbers are those of the voter set that tolerates fewer failures.
     """
 
     cluster: str
