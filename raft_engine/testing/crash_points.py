@@ -146,7 +146,7 @@ class _Exploration(Generic[S, V]):
         self._script = script
         self._effort = effort
         self._before = subject.blank if script.before is None else script.before
-        self._seen: set[tuple[object, int, int]] = set()
+        self._seen: set[tuple[int, ...]] = set()
         self._starts = starts
         self._counts: Counter[str] = Counter()
         self.report = Report(script.name)
@@ -160,9 +160,10 @@ class _Exploration(Generic[S, V]):
         for done in range(len(self._recording.journal) + 1):
             if done:
                 disk.repeat(self._recording.journal[done - 1])
-            completed, legal = self._legal(done)
+            completed = self._recording.completed(done)
+            legal = self._recording.legal(completed, self._before)
             for loss in losses(disk):
-                if self._is_new(loss, completed):
+                if self._is_new(loss.key, completed):
                     where = f"{self._where(done)}: power lost, {loss.what}"
                     self._judge(loss, legal, "power lost", where)
 
@@ -173,7 +174,7 @@ class _Exploration(Generic[S, V]):
             disk.repeat(step)
             if not disk.pending:
                 continue
-            _completed, legal = self._legal(done)
+            legal = self._recording.legal(self._recording.completed(done), self._before)
             state = disk.copy()
             where = f"{self._where(done)}: killed"
             self._count("killed")
@@ -328,7 +329,7 @@ class _Exploration(Generic[S, V]):
         for done, step in enumerate(recording.journal, 1):
             disk.repeat(step)
             expected = recording.legal(recording.completed(done), recording.stages[0][-1])
-            for loss in losses(disk, self._is_loss_due):
+            for loss in losses(disk, lambda _: self._is_due("went on, then power lost", self._effort.losses_every)):
                 self._look(loss, expected, f"{where}; then it went on until step {done}, power lost, {loss.what}")
                 self._count("killed, then went on")
 
@@ -349,13 +350,11 @@ class _Exploration(Generic[S, V]):
     def _judge_failure(self, disk: SimDisk, completed: int, where: str) -> None:
         legal = self._recording.legal(completed, self._before)
         for loss in losses(disk):
-            if self._is_new(loss, completed):
+            if self._is_new(loss.key, completed):
                 self._judge(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
         disk.kill()
-        key = _key(disk.visible), _key(disk.durable)
-        if (key, completed, len(disk.pending)) in self._seen:
+        if not self._is_new(_key(disk.visible), _key(disk.durable), completed, len(disk.pending)):
             return
-        self._seen.add((key, completed, len(disk.pending)))
         found = self._shown(disk, legal, f"{where}, then killed")
         self._count("call failed")
         self._look(_all_lost(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost")
@@ -451,12 +450,7 @@ class _Exploration(Generic[S, V]):
 
     # --- in parts ---------------------------------------------------------------------------------
 
-    def _legal(self, done: int) -> tuple[int, list[V]]:
-        completed = self._recording.completed(done)
-        return completed, self._recording.legal(completed, self._before)
-
-    def _is_new(self, loss: Loss, completed: int) -> bool:
-        key = loss.key, completed, -1
+    def _is_new(self, *key: int) -> bool:
         if key in self._seen:
             return False
         self._seen.add(key)
@@ -468,9 +462,6 @@ class _Exploration(Generic[S, V]):
         """
         self._counts[kind] += 1
         return (self._counts[kind] + len(self._script.name)) % every == 0
-
-    def _is_loss_due(self, _number: int) -> bool:
-        return self._is_due("went on, then power lost", self._effort.losses_every)
 
     def _is_cut_due(self, kind: str, always: int, number: int) -> bool:
         return number < always or self._is_due(kind, self._effort.cuts_every)
@@ -489,14 +480,11 @@ class _Exploration(Generic[S, V]):
         return f"call {completed} ({self._script.calls[completed - 1].name})"
 
     def _failure(self, where: str, legal: list[V] | None, found: object) -> CrashPointFailure:
-        lines = [f"{self._script.name}: {where}", f"  found    {found!r}"]
-        if isinstance(found, BaseException):
-            lines[1] = f"  found    {type(found).__name__}: {found}"
+        shown = f"{type(found).__name__}: {found}" if isinstance(found, BaseException) else repr(found)
         views = [f"  legal is {view!r}" for view in legal or ()]
         if len(views) > _VIEWS_SHOWN:
             views[2:-2] = [f"           … {len(views) - 4} more …"]
-        lines += views
-        return CrashPointFailure("\n".join(lines))
+        return CrashPointFailure("\n".join([f"{self._script.name}: {where}", f"  found    {shown}", *views]))
 
 
 def _dice(seed: str) -> random.Random:

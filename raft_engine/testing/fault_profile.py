@@ -91,16 +91,9 @@ focused ones.
 """
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
-    "contests_per_s",
-    "coups_per_s",
-    "ambush",
-    "rejoins_per_s",
-    "crashes_per_s",
-    "power_losses_per_s",
-    "disk_crashes_per_s",
-    "rot_per_s",
-    "partitions_per_s",
-    "triggers_per_s",
+    *("contests_per_s", "coups_per_s", "ambush", "rejoins_per_s"),
+    *("crashes_per_s", "power_losses_per_s", "disk_crashes_per_s", "rot_per_s"),
+    *("partitions_per_s", "triggers_per_s"),
 ]
 """Each focused profile tests one guarantee."""
 _TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
@@ -198,10 +191,7 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
     shortest, longest, heartbeat = _TIMEOUTS[0]
     config = msgspec.structs.replace(
-        profile.config,
-        election_timeout_min_ms=shortest,
-        election_timeout_max_ms=longest,
-        heartbeat_interval_ms=heartbeat,
+        profile.config, election_timeout_min_ms=shortest, election_timeout_max_ms=longest, heartbeat_interval_ms=heartbeat
     )
     spares = 2 if rates["changes_per_s"] > 0 else 0
     return FaultProfile(profile.nodes, spares, replace(profile.faults, **rates), config)

@@ -24,8 +24,9 @@ from __future__ import annotations
 import argparse
 import difflib
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 
 from raft_engine.testing.scenarios.commands import ScenarioError, new_cluster, perform, usages
@@ -52,23 +53,22 @@ def parse(text: str) -> list[Step]:
     steps: list[Step] = []
     lines = text.splitlines()
     position = 0
-    while position < len(lines):
-        begin = position
-        if _is_prose(lines[position]):
-            while position < len(lines) and _is_prose(lines[position]):
-                position += 1
-            steps.append(Step(prose=tuple(lines[begin:position])))
+
+    def take_while(holds: Callable[[str], object]) -> tuple[str, ...]:
+        nonlocal position
+        taken = tuple(takewhile(holds, lines[position:]))
+        position += len(taken)
+        return taken
+
+    while (begin := position) < len(lines):
+        if prose := take_while(_is_prose):
+            steps.append(Step(prose=prose))
             continue
-        while position < len(lines) and lines[position].strip() and lines[position] != LINE:
-            position += 1
+        typed = take_while(lambda line: line.strip() and line != LINE)
         if position == len(lines) or lines[position] != LINE:
             raise ScenarioError(f"line {begin + 1}: {lines[begin]!r} is not followed by {LINE}")
-        commands = tuple((at + 1, lines[at]) for at in range(begin, position) if not lines[at].startswith("#"))
-        position += 1
-        start = position
-        while position < len(lines) and lines[position].strip():
-            position += 1
-        steps.append(Step(commands=commands, happened=tuple(lines[start:position])))
+        commands = tuple((at, line) for at, line in enumerate(typed, begin + 1) if not line.startswith("#"))
+        steps.append(Step(commands=commands, happened=take_while(str.strip)[1:]))
     return steps
 
 

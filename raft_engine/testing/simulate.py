@@ -116,16 +116,10 @@ def _setting(options: argparse.Namespace) -> Setting:
 def runner(setting: Setting) -> Runner:
     """Return a function that runs a schedule with the fault profile of its seed."""
 
+    with_setting = partial(simulate, nodes=setting.nodes, profile=setting.profile)
+
     def run(schedule: Schedule, watch: Watch | None) -> Simulation:
-        return simulate(
-            schedule.seed,
-            schedule.seconds,
-            setting.nodes,
-            profile=setting.profile,
-            heal=schedule.heal,
-            watch=watch,
-            without=schedule.without,
-        )
+        return with_setting(schedule.seed, schedule.seconds, heal=schedule.heal, watch=watch, without=schedule.without)
 
     return run
 

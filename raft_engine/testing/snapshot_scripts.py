@@ -7,7 +7,7 @@ files remain. See the contract in `storage/interface`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -126,8 +126,7 @@ def read_while(call: SnapshotCall) -> SnapshotCall:
         shipped_first = opened.store.read_chunk(meta, 0, 64)
         opened = call.do(opened)
         assert (first, *reading) == before.chunks
-        rest: Iterator[bytes] = iter([opened.store.read_chunk(meta, 64, meta.size_bytes)])
-        assert len(b"".join((shipped_first, *rest))) == meta.size_bytes
+        assert len(shipped_first) + len(opened.store.read_chunk(meta, 64, meta.size_bytes)) == meta.size_bytes
         return opened
 
     return Call(f"{call.name} while the one before is read", do, call.stages, call.is_promise)

@@ -118,9 +118,8 @@ def given(cluster: Cluster, words: Words) -> None:
     actor = _stopped(cluster, line.plain[0])
     terms = [int(term) for term in line.options["log"].split(",") if term]
     del actor.durable.entries[1:]
-    for position, term in enumerate(terms):
-        index = LogIndex(position + 2)
-        actor.durable.entries.append(make_entry(Term(term), NOBODY, index, EntryKind.NORMAL, b""))
+    for index, term in enumerate(terms, 2):
+        actor.durable.entries.append(make_entry(Term(term), NOBODY, LogIndex(index), EntryKind.NORMAL, b""))
     term = int(line.number("term", max(terms, default=0)))
     vote = Vote(Term(term), NodeId(int(line.number("voted", 0))), committed=False)
     actor.durable.hard_state = HardState(vote)
@@ -520,11 +519,8 @@ def status(cluster: Cluster, words: Words) -> None:
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
         ends = f"last={short(metrics.last_log)} committed={metrics.committed.index} applied={metrics.applied.index}"
-        extra = "".join(
-            f" {name}={log_id.index}"
-            for name, log_id in (("snapshot", metrics.snapshot), ("purged", metrics.purged))
-            if log_id.index
-        )
+        extra = f" snapshot={metrics.snapshot.index}" if metrics.snapshot.index else ""
+        extra += f" purged={metrics.purged.index}" if metrics.purged.index else ""
         if metrics.transfer_to is not None:
             extra += f" transfer to {metrics.transfer_to}"
         cluster.say(f"{actor.number} {metrics.state} T{metrics.term} leader={metrics.leader or '-'} {ends}{extra}")
@@ -581,22 +577,12 @@ def flights(cluster: Cluster, words: Words) -> None:
 
 
 KINDS = (
-    "Vote",
-    "VoteGranted",
-    "VoteRefused",
-    "PreVote",
-    "PreVoteGranted",
-    "PreVoteRefused",
-    "Append",
-    "Accepted",
-    "Refused",
-    "Snapshot",
-    "SnapshotAnswer",
-    "TimeoutNow",
-    "TimeoutNowAccepted",
-    "TimeoutNowRefused",
-    "ReadIndex?",
-    "ReadIndex",
+    *("Vote", "VoteGranted", "VoteRefused"),
+    *("PreVote", "PreVoteGranted", "PreVoteRefused"),
+    *("Append", "Accepted", "Refused"),
+    *("Snapshot", "SnapshotAnswer"),
+    *("TimeoutNow", "TimeoutNowAccepted", "TimeoutNowRefused"),
+    *("ReadIndex?", "ReadIndex"),
 )
 """The first word of every message."""
 

@@ -18,7 +18,7 @@ from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsReq
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, encode_delete, encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.testing.sim.cluster import SimCluster
-from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check, check_stale
+from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check, check_stale, remove_latest
 from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
@@ -136,14 +136,14 @@ class Clients:
         is_first = tried in {0, _TRIES_MAX}
         if node.engine is None:
             if is_first:
-                self._forget(operation)
+                remove_latest(self.history, operation)
             return
 
         def answered(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, WriteOutcome):
                 self._done(operation, number, outcome)
             elif is_first and outcome.code in _NOT_DONE:
-                self._forget(operation)
+                remove_latest(self.history, operation)
                 if outcome.leader is not None:
                     self._leader = outcome.leader
             elif tried + 1 < _TRIES_MAX:
@@ -183,7 +183,6 @@ class Clients:
         operation = ClientOperation(client, "get", key, None, None, self._simulation.now, node.node_id, mode)
         if mode == "stale":
             self._see(operation, node)
-            self.history.append(operation)
             return
         floor, asked_at = self.acknowledged_index, self._simulation.now
 
@@ -198,12 +197,12 @@ class Clients:
                     f"client history: a read by {mode} saw {outcome.index} after {floor} was acknowledged"
                 )
             self._see(operation, node)
-            self.history.append(operation)
 
         ticket = node.tickets.open(answered)
         node.feed(ReadsRequested([ticket], mode == "lease", READ_WAIT_MS))
 
     def _see(self, operation: ClientOperation, node: SimNode) -> None:
+        """Answer a read from the node's store, and add it to the history."""
         store = node.machine.inner
         assert isinstance(store, MemoryStore)
         item = store.get(operation.key.encode())
@@ -211,6 +210,7 @@ class Clients:
         operation.index = node.machine.last_applied.index
         operation.start_number = node.start_number
         operation.returned_at = self._simulation.now
+        self.history.append(operation)
         if operation.mode != "stale":
             self._last_read[operation.key] = None if item is None else (item[0].decode(), item[1])
 
@@ -270,15 +270,6 @@ class Clients:
             )
             if item.index > floor:
                 floor, last = item.index, item
-
-    # -- in parts ----------------------------------------------------------------------------------
-
-    def _forget(self, operation: ClientOperation) -> None:
-        history = self.history
-        for position in range(len(history) - 1, -1, -1):
-            if history[position] is operation:
-                del history[position]
-                return
 
 
 def _is_placed(operation: ClientOperation) -> bool:

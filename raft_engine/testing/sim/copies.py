@@ -300,15 +300,11 @@ class Copies:
             confirming = node.confirming
             if confirming is None or node.under_repair:
                 continue
+            has_no_source = simulation.leader() is None and node.previous_disk is None
             if confirming.is_fenced and node.previous_disk is not None:
                 simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
                 self._go_back(node, node.previous_disk)
-            elif (
-                not confirming.is_fenced
-                and simulation.leader() is None
-                and node.previous_disk is None
-                and self._waits_long(node)
-            ):
+            elif not confirming.is_fenced and has_no_source and self._waits_long(node):
                 self._accept(node)  # this copy was made while all nodes were stopped
             elif confirming.is_fenced or confirming.needs_a_person or (len(away) > 1 and self._waits_long(node)):
                 self._begin_anew(node)

@@ -146,10 +146,8 @@ class Tree:
                 content[offset : offset + len(data)] = data
             case Cut(node, size):
                 content = self._changeable(node)
-                if size <= len(content):
-                    del content[size:]
-                else:
-                    content.extend(bytes(size - len(content)))
+                del content[size:]
+                content.extend(bytes(size - len(content)))
             case Name(directory, name, node, _):
                 self.names[directory][name] = node
             case Unname(directory, name, node):

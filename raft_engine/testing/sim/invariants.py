@@ -139,19 +139,18 @@ class Checks:
         snapshot = state.snapshot.last_log_id
         now = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
         start_number, before = self._seen.get(node, (0, now))
-        if start_number == node.start_number and before is not now and before != now:
+        is_same_run = start_number == node.start_number
+        if is_same_run and before != now:
             for name, old, new in zip(_Seen._fields, before, now, strict=True):
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
         self._seen[node] = (node.start_number, now)
         if state.leader is not None:
-            self._leader(
-                node, engine, state.leader, before.committed if start_number == node.start_number else now.committed
-            )
-        if start_number == node.start_number and now.committed == before.committed:
+            self._leader(node, engine, state.leader, before.committed if is_same_run else now.committed)
+        if is_same_run and now.committed == before.committed:
             return
         self._committed(node, engine)
         upto = min(state.committed, len(self.committed))
-        since = before.committed if start_number == node.start_number else upto - 3
+        since = before.committed if is_same_run else upto - 3
         for entry in node.view.read(max(since, node.view.purged.index, 0), max(upto, node.view.purged.index)):
             known = self.committed[entry.index - 1]
             assert known.record == entry.record, f"committed is for ever: {node.me} committed {entry}, others {known}"
@@ -185,12 +184,8 @@ class Checks:
             if other is winner or engine is None or engine.state.leader is None or engine.state.vote.term >= term:
                 continue
             state, leader = engine.state, engine.state.leader
-            if (
-                simulation.lease_is_void()
-                or leader.transfer is not None
-                or leader.lease_given_up
-                or state.committed < leader.first_index
-            ):
+            has_lease = leader.transfer is None and not leader.lease_given_up and state.committed >= leader.first_index
+            if not has_lease or simulation.lease_is_void():
                 continue
             clock = other.clock()
             until = quorum_acked_at(leader, clock) + state.config.leader_lease_ms * (1 - CLOCK_DRIFT)

@@ -28,8 +28,9 @@ import heapq
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
+T = TypeVar("T")
 Action = Literal["put", "get", "delete", "cas"]
 ABSENT: Final = None
 """The value of a register that was never written, or was deleted."""
@@ -59,12 +60,8 @@ class Operation:
     result: Hashable = None
 
     def __str__(self) -> str:
-        what = {
-            "put": f"put {self.argument!r}",
-            "get": "get",
-            "delete": "delete",
-            "cas": f"cas {self.expected!r} -> {self.argument!r}",
-        }[self.action]
+        arguments = {"put": f" {self.argument!r}", "cas": f" {self.expected!r} -> {self.argument!r}"}
+        what = self.action + arguments.get(self.action, "")
         answer = "never answered" if self.returned is None else f"answered {self.result!r} at {self.returned:g}"
         return f"{self.process}: {what}, called at {self.called:g}, {answer}"
 
@@ -109,13 +106,18 @@ class History:
 
     def refused(self, operation: Operation) -> None:
         """Remove an operation that certainly had no effect."""
-        for position in range(len(self.operations) - 1, -1, -1):
-            if self.operations[position] is operation:
-                del self.operations[position]
-                return
+        remove_latest(self.operations, operation)
 
     def check(self, work_max: int = WORK_MAX) -> Verdict:
         return check(self.operations, work_max)
+
+
+def remove_latest(operations: list[T], operation: T) -> None:
+    """Remove this very object, not an equal one. The search begins with the newest operation."""
+    for position in reversed(range(len(operations))):
+        if operations[position] is operation:
+            del operations[position]
+            return
 
 
 def check(operations: Iterable[Operation], work_max: int = WORK_MAX) -> Verdict:

@@ -83,15 +83,8 @@ def _is_quiet(node: SimNode, leading: LeaderState) -> bool:
     """Return whether the memory contains no waiting request and no write is pending. The callers of
     such requests would not exist after the restore.
     """
-    waiting = (
-        leading.reads,
-        leading.waiting_reads,
-        leading.heartbeats,
-        leading.barriers,
-        leading.changes,
-        leading.held_writes,
-    )
-    return not node.unreported and leading.transfer is None and not any(waiting)
+    has_callers = leading.reads or leading.waiting_reads or leading.held_writes or leading.heartbeats or leading.barriers
+    return leading.transfer is None and not (node.unreported or leading.changes or has_callers)
 
 
 def _lead_on(node: SimNode, leading: LeaderState) -> None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import errno
 import random
+import re
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
@@ -502,17 +503,10 @@ def _rottable(tree: Tree) -> Iterable[tuple[str, int, int]]:
         name = path.removeprefix(f"{DATA}/")
         if name.endswith(".seg"):
             mark = decode_segment_header(content, name).seals.mark if len(content) >= SEGMENT_HEADER_BYTES else 0
-            seals = list(_find_all(content, mark.to_bytes(4, "little")))
+            seals = [found.start() for found in re.finditer(b"(?=%s)" % re.escape(mark.to_bytes(4, "little")), content)]
             if len(seals) > 3:
                 yield name, SEGMENT_HEADER_BYTES, seals[-3]
         elif name.endswith(".snap") or name == "identity.json":
             yield name, 0, len(content)
         elif name in {HARD_STATE_NAME, f"{LOG_DIRECTORY}/{MARKS_NAME}"} and content[:SLOT_BYTES] == content[SLOT_BYTES:]:
             yield name, 0, len(content[:SLOT_BYTES].rstrip(b"\0"))
-
-
-def _find_all(content: bytes, mark: bytes) -> Iterable[int]:
-    at = content.find(mark)
-    while at >= 0:
-        yield at
-        at = content.find(mark, at + 1)

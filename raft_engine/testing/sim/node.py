@@ -17,6 +17,7 @@ import os
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -322,11 +323,7 @@ class SimNode:
         """Let disk calls fail with this error until the node is started again. EBADF means a failed
         sync.
         """
-        names = {
-            errno.EIO: "pread pwrite fdatasync fsync",
-            errno.ENOSPC: "pwrite",
-            errno.EBADF: "fdatasync fsync",
-        }
+        names = {errno.EIO: "pread pwrite fdatasync fsync", errno.ENOSPC: "pwrite", errno.EBADF: "fdatasync fsync"}
         self._disk_error = number, names[number]
         self.needs_reboot = number == errno.EIO and self.dice.random() < 0.5
 
@@ -402,9 +399,8 @@ class SimNode:
     def create_directory(self) -> None:
         """Create an empty data directory with a new incarnation. No fault happens meanwhile."""
         self._die_at_call = self._disk_error = None
-        data_dir = self.open(stores=False)
-        self.me = PeerId(self.node_id, data_dir.identity.incarnation)
-        data_dir.close()
+        with closing(self.open(stores=False)) as data_dir:
+            self.me = PeerId(self.node_id, data_dir.identity.incarnation)
 
     def bootstrap_directory(self, membership: Membership) -> None:
         """Write the identity that the bootstrap of a cluster leaves (`lifecycle/bootstrap`)."""
@@ -503,9 +499,8 @@ class SimNode:
     def _look_at_log(self, data_dir: DataDir, restored: Restored) -> None:
         """Compare the data found with the durable data."""
         entries: list[Entry] = []
-        while len(entries) < restored.last.index - restored.purged.index:
-            after = LogIndex(restored.purged.index + len(entries))
-            entries += data_dir.log.read(after, restored.last.index, 1 << 20)
+        while (after := restored.purged.index + len(entries)) < restored.last.index:
+            entries += data_dir.log.read(LogIndex(after), restored.last.index, 1 << 20)
         data_dir.log.verify()
         found = DiskImage(restored.hard_state, restored.purged, entries)
         self.simulation.checks.recovered(self, found)
@@ -613,23 +608,10 @@ class SimNode:
 
     def _tick(self) -> None:
         """Send ticks to the engine while this process runs."""
-        simulation, start_number, dice = self.simulation, self.start_number, self.dice
-        interval_ms = simulation.config.tick_interval_ms
-
-        def tick() -> None:
-            if self.start_number != start_number:
-                return
-            if simulation.now < self.paused_until:
-                simulation.at(self.paused_until - simulation.now, tick)
-                return
-            self.guarded(feed)
-
-        def feed() -> None:
-            self.feed(_TICKED)
-            if self.start_number == start_number:
-                simulation.at(interval_ms / self.rate * (0.9 + 0.2 * dice.random()), tick)
-
-        feed()
+        start_number = self.start_number
+        self.feed(_TICKED)
+        if self.start_number == start_number:
+            self.later(self.simulation.config.tick_interval_ms / self.rate * (0.9 + 0.2 * self.dice.random()), self._tick)
 
     def disk_delay(self) -> float:
         """Return how long the disk takes this time."""

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 
 from raft_engine.core.events import AllowNextRevertRequested, BarrierRequested, Event, MembershipChangeRequested
 from raft_engine.core.progress import Mode
@@ -30,7 +31,7 @@ from raft_engine.testing.sim.disk import SimDisk
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SimNode, Wiped
 from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED, Returns
 from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import NodeId, Ticket
+from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import BarrierOutcome, Outcome, TriggerOutcome
 
@@ -165,10 +166,7 @@ class Operators:
         fenced = {peer for peer, progress in leader.leading.progress.items() if progress.mode is Mode.REVERTED}
         for peer in sorted(leader.state.membership.members()):
             if self._simulation.nodes[peer.node_id].me != peer or peer in fenced:
-                self._allow(leader, peer.node_id)
-
-    def _allow(self, leader: SimNode, wanted: NodeId) -> None:
-        self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, wanted, True, 0.0))
+                self.ask(leader, partial(AllowNextRevertRequested, to=peer.node_id, allow=True, ttl_ms=0.0))
 
     # -- members -----------------------------------------------------------------------------------
 

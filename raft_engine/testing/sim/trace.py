@@ -173,8 +173,9 @@ class TraceRecorder:
         if not isinstance(event, MessageReceived):
             return []
         message, before = event.message, watched.after
-        if isinstance(message, VoteRequest):
-            return self._vote_request(me, state, event.sender, message, commands)
+        if isinstance(message, VoteRequest) and _is_granted(state, event.sender, message, commands):
+            step, last = "PreGrant" if message.pre_vote else "Grant", message.last_log_id
+            return [Line(step, server, (message.term, last.term, last.index), self.name(event.sender))]
         if not isinstance(message, AppendRequest | SnapshotChunk) or not _follows(state, before, event.sender, message):
             return []
         term = message.vote.term
@@ -184,15 +185,6 @@ class TraceRecorder:
             return [Line("Chunk", server, (term, message.meta.last_log_id.index))]
         upto = message.entries[-1].index if message.entries else message.prev.index
         return [Line("Append", server, (term, message.prev.index, message.prev.term, upto, message.committed))]
-
-    def _vote_request(
-        self, me: PeerId, state: RaftState, candidate: PeerId, request: VoteRequest, commands: list[Command]
-    ) -> Sequence[Line]:
-        if not _is_granted(state, candidate, request, commands):
-            return []
-        step = "PreGrant" if request.pre_vote else "Grant"
-        last = request.last_log_id
-        return [Line(step, self.name(me), (request.term, last.term, last.index), self.name(candidate))]
 
     def _besides(self, me: PeerId, state: RaftState, before: After, event: Event, commands: list[Command]) -> Sequence[Line]:
         """Return the steps that the node took in addition, for example as a leader."""

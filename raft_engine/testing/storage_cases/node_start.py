@@ -40,9 +40,7 @@ def _with_snapshot(stores: Stores, term: int, index: int, membership_of: StoredM
     snapshots = stores.open_snapshots()
     machine = stores.machine.make()
     machine.apply([entry(term, each, stores.machine.data(each)) for each in range(1, index + 1)])
-    last = log_id(term, index)
-    chunks = machine.snapshot()
-    snapshots.build(last, membership_of, chunks)
+    snapshots.build(log_id(term, index), membership_of, machine.snapshot())
     snapshots.close()
 
 
