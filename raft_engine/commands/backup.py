@@ -16,7 +16,7 @@ from typing import Final
 from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.messages import say, say_left_out
-from raft_engine.commands.options import add_flag
+from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
@@ -28,10 +28,8 @@ SUMMARY: Final = "Save the keys in a stopped node's directory, or in data that w
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
-    command.add_argument(
-        "directory", type=written_path, metavar="DIR", help="data directory, or one of its retired-… directories"
-    )
-    command.add_argument("file", type=_new_file, metavar="FILE", help="the backup file to create")
+    add_option(command, "directory DIR", "data directory, or one of its retired-… directories", type=written_path)
+    add_option(command, "file FILE", "the backup file to create", type=_new_file)
     add_flag(command, "--skip-damaged", "save the intact keys of a damaged database, list the others, and exit with 14")
 
 

@@ -198,7 +198,6 @@ def _export(directory: Path, report: Report, target: str) -> int:
 
 def _exported(exported: Exported, target: str) -> str:
     counts = exported.counts
-    snapshot = (
-        f"{counts['item'] + counts['chunk']} items of the snapshot" if counts["item"] or counts["chunk"] else "no snapshot"
-    )
+    items = counts["item"] + counts["chunk"]
+    snapshot = f"{items} items of the snapshot" if items else "no snapshot"
     return f"exported {snapshot} and {counts['entry']} entries to {target}; SHA-256 of the lines before the last: {exported.sha256}"

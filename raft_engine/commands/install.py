@@ -23,7 +23,7 @@ _HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
-    command.add_argument("directory", type=written_path, metavar="DIR", help="the node's directory, such as orders-1")
+    add_option(command, "directory DIR", "the node's directory, such as orders-1", type=written_path)
     add_flag(command, "--dry-run", "list the changes, and make none")
     add_flag(command, "--allow-revoked", "install credentials that were removed earlier")
     add_option(command, "-o --output", "default: text", default="text", choices=["text", "json"])

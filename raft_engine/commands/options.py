@@ -9,6 +9,7 @@ def add_option(command: argparse._ActionsContainer, form: str, text: str, **sett
 
     Args:
         form: The names of the option, and then the word for its value if it has one: `--config FILE`.
+            A name without dashes is that of a positional argument: `directory DIR`.
         settings: Further arguments of `add_argument`.
     """
     names = form.split()

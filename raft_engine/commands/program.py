@@ -6,7 +6,8 @@ import argparse
 import io
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from typing import Final
 
 from raft_engine import __version__
 from raft_engine.build import describe_build
@@ -18,6 +19,20 @@ from raft_engine.common.deployment import working_on
 from raft_engine.common.signals import end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
+_COMMANDS: Final = (
+    ("serve", serve.SUMMARY, serve.run, serve.add_options, None),
+    ("install", install.SUMMARY, install.run, install.add_options, None),
+    ("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config, None),
+    ("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage),
+    ("backup", backup.SUMMARY, backup.run, backup.add_options, None),
+    ("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage),
+    ("restore", wipe.RESTORE_SUMMARY, wipe.run_restore, wipe.add_restore_options, wipe.check_usage),
+    ("new-cluster", new_cluster.SUMMARY, new_cluster.run, new_cluster.add_options, new_cluster.check_usage),
+    ("set-address", set_address.SUMMARY, set_address.run, set_address.add_options, None),
+    ("accept-copy", accept_copy.SUMMARY, accept_copy.run, accept_copy.add_options, wipe.check_usage),
+)
+"""For each command: its name, its summary, and the functions that run it, add its options and check them."""
+
 
 def run(arguments: Sequence[str] | None) -> int:
     """Run one command line, and return its exit code. With None, run the command line of the process."""
@@ -25,8 +40,7 @@ def run(arguments: Sequence[str] | None) -> int:
     options = parser.parse_args(arguments)
     if arguments is None and isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a path need not be UTF-8
-    wrong = options.check_usage(options)
-    if wrong is not None:
+    if options.check_usage and (wrong := options.check_usage(options)):
         parser.error(wrong)
     try:
         with working_on(deployment_of(vars(options).get("config"), vars(options).get("directory"))):
@@ -63,25 +77,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    def add(
-        name: str,
-        text: str,
-        run: Callable[[argparse.Namespace], int],
-        add_options: Callable[[argparse.ArgumentParser], None],
-        check_usage: Callable[[argparse.Namespace], str | None] = lambda _options: None,
-    ) -> None:
+    for name, text, run_command, add_options, check_usage in _COMMANDS:
         command = commands.add_parser(name, help=text, description=text)
-        command.set_defaults(run=run, check_usage=check_usage)
+        command.set_defaults(run=run_command, check_usage=check_usage)
         add_options(command)
-
-    add("serve", serve.SUMMARY, serve.run, serve.add_options)
-    add("install", install.SUMMARY, install.run, install.add_options)
-    add("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config)
-    add("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage)
-    add("backup", backup.SUMMARY, backup.run, backup.add_options)
-    add("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage)
-    add("restore", wipe.RESTORE_SUMMARY, wipe.run_restore, wipe.add_restore_options, wipe.check_usage)
-    add("new-cluster", new_cluster.SUMMARY, new_cluster.run, new_cluster.add_options, new_cluster.check_usage)
-    add("set-address", set_address.SUMMARY, set_address.run, set_address.add_options)
-    add("accept-copy", accept_copy.SUMMARY, accept_copy.run, accept_copy.add_options, wipe.check_usage)
     return parser

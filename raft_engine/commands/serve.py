@@ -127,21 +127,18 @@ def run_check(options: argparse.Namespace) -> int:
     except WrongDirectory as error:
         print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
     other_family = why_other_family(config.listen_raft, config.advertise.raft)
-    for unreached in (why_not_reached(config), other_family, why_misnamed(loaded_tls, config.advertise.management)):
-        if unreached:
-            print(f"warning: {unreached}", file=sys.stderr)
-    for sentence in _about_ports(config):
-        print(sentence)
+    _warn(why_not_reached(config), other_family, why_misnamed(loaded_tls, config.advertise.management))
+    print(*_about_ports(config), sep="\n")
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
-        print(f"warning: {alarm.code}: {alarm.detail}; {alarm.hint}", file=sys.stderr)
-    elsewhere = why_not_new(config)
-    if elsewhere:
-        print(f"warning: {elsewhere}", file=sys.stderr)
-    for setting, address in (("listen.management", config.listen_management), ("listen.raft", config.listen_raft)):
-        problem = why_not(setting, address)
-        if problem is not None:
-            print(f"warning: {problem}", file=sys.stderr)
+        _warn(f"{alarm.code}: {alarm.detail}; {alarm.hint}")
+    _warn(why_not_new(config))
+    _warn(why_not("listen.management", config.listen_management), why_not("listen.raft", config.listen_raft))
     return DONE
+
+
+def _warn(*problems: str | None) -> None:
+    for problem in filter(None, problems):
+        print(f"warning: {problem}", file=sys.stderr)
 
 
 def _about_ports(config: NodeConfig) -> list[str]:

@@ -28,7 +28,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     add_option(node, "--config FILE", "the node's node.toml", type=written_path)
     add_option(node, "--directory DIR", "the data directory, if the node has no node.toml", type=written_path)
     text = "the id, the new raft address and the management URL of each member that has moved"
-    command.add_argument("members", nargs="+", metavar="ID=RAFT,URL", help=text)
+    add_option(command, "members ID=RAFT,URL", text, nargs="+")
 
 
 def run(options: argparse.Namespace) -> int:

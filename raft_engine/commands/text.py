@@ -28,14 +28,15 @@ def log_id_text(value: Report | None) -> str:
 
 def report_lines(report: Report) -> list[str]:
     """Return the whole report."""
+    snapshots = [_snapshot(snapshot) for snapshot in report["snapshots"] or ()]
     lines = [
         *_head(report),
         *_vote(report["hard_state"]),
         *_log(report["log"]),
         *_contact(report["contact"]),
-        *_snapshots(report["snapshots"]),
+        *(_row("snapshot", text) for text in snapshots or ["-"]),
         *_state_machine(report["state_machine"], report["unverified"]),
-        *_retired(report["retired"]),
+        *(_row("retired", _retired_directory(each)) for each in report["retired"]),
         *(_row("note", note) for note in report["notes"]),
     ]
     return [printable(line) for line in (*lines, *_verdict(report))]
@@ -128,12 +129,6 @@ def _segment(segment: Report) -> str:
     return text if segment["is_whole"] else text + ", the rest is damaged"
 
 
-def _snapshots(snapshots: list[Report] | None) -> list[str]:
-    if not snapshots:
-        return [_row("snapshot", "-")]
-    return [_row("snapshot", _snapshot(snapshot)) for snapshot in snapshots]
-
-
 def _snapshot(snapshot: Report) -> str:
     size = "a checkpoint (the state machine has the data)" if snapshot["is_point"] else human_bytes(snapshot["size_bytes"])
     text = f"up to {log_id_text(snapshot['last_log_id'])}, {size}"
@@ -155,10 +150,6 @@ def _state_machine(state_machine: Report | None, unverified: list[str]) -> list[
 
 def _retired_directory(found: Report) -> str:
     return f"{found['name']}, {human_bytes(found['size_bytes'])}" + (f": {found['reason']}" if found["reason"] else "")
-
-
-def _retired(retired: list[Report]) -> list[str]:
-    return [_row("retired", _retired_directory(each)) for each in retired]
 
 
 def _verdict(report: Report) -> list[str]:

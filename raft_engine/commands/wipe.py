@@ -62,9 +62,7 @@ def add_restore_options(command: argparse.ArgumentParser) -> None:
 
 
 def add_directory(command: argparse.ArgumentParser) -> None:
-    command.add_argument(
-        "directory", nargs="?", type=written_path, metavar="DIR", help="the data directory, unless --config is given"
-    )
+    add_option(command, "directory DIR", "the data directory, unless --config is given", nargs="?", type=written_path)
     add_option(command, "--config FILE", "the node's node.toml, which names the directory", type=written_path)
 
 

@@ -100,13 +100,7 @@ class BootstrapResponder:
         if waits_to_join(identity):
             return self._reply(f"waits to be added to cluster {identity.cluster_id}")
         if state is BootstrapState.BLANK:
-            prepared = msgspec.structs.replace(
-                identity,
-                bootstrap_state=BootstrapState.PREPARED,
-                cluster_id=request.cluster_id,
-                membership=request.membership,
-            )
-            self.save(prepared)
+            self._enter(BootstrapState.PREPARED, request.cluster_id, request.membership)
         return self._reply()
 
     def _start(self, identity: Identity, request: BootstrapStart) -> BootstrapReply:
@@ -114,7 +108,7 @@ class BootstrapResponder:
         if state is BootstrapState.BLANK or identity.cluster_id != request.cluster_id:
             return self._reply(f"is not prepared for cluster id {request.cluster_id[:8]}")
         if state is BootstrapState.PREPARED:
-            self.save(msgspec.structs.replace(identity, bootstrap_state=BootstrapState.STARTED))
+            self._enter(BootstrapState.STARTED, identity.cluster_id, identity.membership)
             self.started()
         return self._reply()
 
@@ -125,11 +119,11 @@ class BootstrapResponder:
         if state is BootstrapState.PREPARED and identity.cluster_id != request.cluster_id:
             return self._reply("is prepared for another cluster")
         if state is BootstrapState.PREPARED:
-            blank = msgspec.structs.replace(
-                identity, bootstrap_state=BootstrapState.BLANK, cluster_id="", membership=EMPTY_MEMBERSHIP
-            )
-            self.save(blank)
+            self._enter(BootstrapState.BLANK, "", EMPTY_MEMBERSHIP)
         return self._reply()
+
+    def _enter(self, state: BootstrapState, cluster_id: str, first: Membership) -> None:
+        self.save(msgspec.structs.replace(self.identity(), bootstrap_state=state, cluster_id=cluster_id, membership=first))
 
     def _reply(self, error: str = "") -> BootstrapReply:
         identity = self.identity()

@@ -73,12 +73,9 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
                 path=str(site.directory),
                 hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
             )
-        known = reply.recollection
-        if (
-            known is not None
-            and known.copied != "fenced"
-            and any(address.raft == own for address in known.membership.membership.nodes.values())
-        ):
+        if (known := reply.recollection) is None or known.copied == "fenced":
+            continue
+        if any(address.raft == own for address in known.membership.membership.nodes.values()):
             raise WouldLose(
                 f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
                 "there would be two clusters; nothing was changed",

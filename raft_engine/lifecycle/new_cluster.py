@@ -162,13 +162,9 @@ def begin_with_backup(
         new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
     else:  # keep the identity, because other nodes may know its starts
         new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
-    new = msgspec.structs.replace(
-        new,
-        cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES),
-        replaces=(ReplacedCluster(found.cluster_id, () if identity is None else _starts(identity), found.last_log_id),)
-        if replaces
-        else (),
-    )
+    boots = () if identity is None else tuple(KnownBoot(one.node_id, one.incarnation, one.boot) for one in identity.known)
+    replaced = (ReplacedCluster(found.cluster_id, boots, found.last_log_id),) if replaces else ()
+    new = msgspec.structs.replace(new, cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES), replaces=replaced)
     retired = begin_cluster(
         site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
     )
@@ -254,10 +250,6 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
             path=path,
             hint=f"stop it, then {again}",
         )
-
-
-def _starts(identity: Identity) -> tuple[KnownBoot, ...]:
-    return tuple(KnownBoot(known.node_id, known.incarnation, known.boot) for known in identity.known)
 
 
 def follow_plan(

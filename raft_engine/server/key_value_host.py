@@ -67,10 +67,9 @@ def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
     Such a file may be torn, and a single voter has no other node to compare the file with.
     """
     snapshot, log = data_dir.snapshots.newest(), data_dir.log.state()
-    if snapshot is None:
-        if log.purged == BEFORE_LOG and store.applied().index <= log.last.index:
-            store.restore(MemoryStore().snapshot(), BEFORE_LOG)
-    elif (
-        not snapshot.is_point and log.purged.index <= snapshot.last_log_id.index and store.applied().index <= log.last.index
-    ):
+    if store.applied().index > log.last.index:
+        return
+    if snapshot is None and log.purged == BEFORE_LOG:
+        store.restore(MemoryStore().snapshot(), BEFORE_LOG)
+    elif snapshot is not None and not snapshot.is_point and log.purged.index <= snapshot.last_log_id.index:
         store.restore(data_dir.snapshots.open(snapshot), snapshot.last_log_id)

@@ -22,17 +22,13 @@ def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) 
     """Return an alarm for each member whose raft address in the membership differs from the address
     passed to `open_raft`.
     """
-    nodes = seen.membership.membership.nodes
-    return [
-        Alarm(
-            "address_differs",
-            f"open_raft() was given {given[node_id].raft} for node {node_id}, but the cluster keeps using its stored address {known.raft}",
-            Hint(run("if the node has moved", "raftctl member set-address", f"{node_id}={given[node_id].raft},URL")),
-            node_id,
-        )
-        for node_id, known in sorted(nodes.items())
-        if node_id in given and given[node_id].raft != known.raft
-    ]
+    alarms = []
+    for node_id, known in sorted(seen.membership.membership.nodes.items()):
+        if (raft := given.get(node_id, known).raft) != known.raft:
+            detail = f"open_raft() was given {raft} for node {node_id}, but the cluster keeps using its stored address {known.raft}"
+            hint = Hint(run("if the node has moved", "raftctl member set-address", f"{node_id}={raft},URL"))
+            alarms.append(Alarm("address_differs", detail, hint, node_id))
+    return alarms
 
 
 async def add_management_addresses(raft: Raft, given: Mapping[NodeId, NodeAddress], _term: Term) -> None:

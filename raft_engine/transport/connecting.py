@@ -84,11 +84,7 @@ async def _resolve(host: str) -> list[str]:
 
 
 async def _connect_with_tls(
-    make: Callable[[], Connection],
-    address: str,
-    tls: NodeTls,
-    loaded: LoadedTls,
-    node_id: NodeId | None,
+    make: Callable[[], Connection], address: str, tls: NodeTls, loaded: LoadedTls, node_id: NodeId | None
 ) -> Connection:
     loop = asyncio.get_running_loop()
     # An error is passed as the future's result. A future with an exception would form a reference
@@ -142,12 +138,7 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
 
 
 async def _explained(
-    error: Exception,
-    address: str,
-    loaded: LoadedTls,
-    note: Callable[[Explanation], Explanation],
-    *,
-    has_answered: bool,
+    error: Exception, address: str, loaded: LoadedTls, note: Callable[[Explanation], Explanation], *, has_answered: bool
 ) -> TransportError:
     if isinstance(error, TransportError):
         return error

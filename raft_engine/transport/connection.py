@@ -199,16 +199,11 @@ class Connection(asyncio.Protocol):
         self._rest = bytearray()
         on_lost = self.on_lost
         # These callbacks may refer to this object, and would keep it in memory.
-        self.on_frame = self.on_lost = _ignore
-        self.on_open = _do_nothing
+        self.on_frame = self.on_lost = self.on_open = _ignore
         on_lost(self._reason or (str(exc) if exc else "the other side closed the connection"))
 
 
-def _ignore(_reported: object) -> None:
-    """Do nothing."""
-
-
-def _do_nothing() -> None:
+def _ignore(*_reported: object) -> None:
     """Do nothing."""
 
 

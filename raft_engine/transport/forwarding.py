@@ -15,6 +15,7 @@ import asyncio
 import struct
 import zlib
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
@@ -145,15 +146,12 @@ class ForwardingConnection:
         Raises:
             TransportError: The node does not answer or does not accept writes.
         """
+        make = partial(
+            Connection, self._on_handshake, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
+        )
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                self._connection = await connect(
-                    lambda: Connection(
-                        self._on_handshake, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
-                    ),
-                    self.address,
-                    self._tls,
-                )
+                self._connection = await connect(make, self.address, self._tls)
                 self._connection.send(encode_handshake(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
                 await self._established
         except TimeoutError as error:
@@ -204,9 +202,8 @@ class ForwardingConnection:
 
     def _on_reply(self, frame: bytes) -> None:
         reply = decode_forwarded_reply(frame)
-        waiting = self._waiting.get(reply.number)
-        if waiting is not None and not waiting.done():
-            waiting.set_result(reply)
+        if (waiting := self._waiting.get(reply.number)) is not None:
+            settle(waiting, reply)
 
     def _on_lost(self, reason: str) -> None:
         if not self._established.done():
