@@ -185,15 +185,10 @@ class Sandbox:
             state.unlink(missing_ok=True)
             left = _remove(self.directory)
         if left:
-            raise CtlError(
-                "config",
-                f"the nodes are stopped, but {self.directory} could not be removed completely",
-                reasons=left,
-                hint=Advice(
-                    "check whether something is mounted there, then repeat",
-                    Command("dev down", purge=True, dir=self.directory),
-                ),
-            )
+            message = f"the nodes are stopped, but {self.directory} could not be removed completely"
+            again = Command("dev down", purge=True, dir=self.directory)
+            hint = Advice("check whether something is mounted there, then repeat", again)
+            raise CtlError("config", message, reasons=left, hint=hint)
 
     # -- processes ---------------------------------------------------------------------------------
 
@@ -298,9 +293,7 @@ class Sandbox:
             if not self.running(number) and not self._adopted(number):
                 last_line = self.log_path(number).read_text("utf-8", "replace").strip().rpartition("\n")[2]
                 raise CtlError(
-                    "unreachable",
-                    f"node {number} has exited: {last_line}",
-                    hint=f"its log is {self.log_path(number)}",
+                    "unreachable", f"node {number} has exited: {last_line}", hint=f"its log is {self.log_path(number)}"
                 )
 
     def is_listening(self, number: int) -> bool:
@@ -423,13 +416,11 @@ def listening_sockets(port: int, process: str = "self") -> frozenset[str]:
 
 def has_socket(pid: int, sockets: Container[str]) -> bool:
     """Return whether a process has one of these sockets open."""
-    try:
+    with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):  # closed meanwhile
                 if str(entry.readlink()) in sockets:
                     return True
-    except OSError:
-        pass  # the process has exited, or belongs to another user
     return False
 
 

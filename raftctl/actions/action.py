@@ -150,6 +150,11 @@ def wait_s(session: Session) -> float:
     return session.deadline.server_wait_s(WAIT_S)
 
 
+def same_members_as(leader: NodeStatus) -> Expect:
+    """Return the condition that the leader, its term and the members are as this status shows them."""
+    return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+
+
 def expectation(status: NodeStatus | None) -> Expect | None:
     """Return what the plan relies on: term and leader as this node reported them."""
     return None if status is None else Expect(term=status.term, leader=status.leader)

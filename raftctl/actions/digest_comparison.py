@@ -243,12 +243,8 @@ def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
             continue
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
         answers = _at(session, nodes, mark.log_id.index)
-        if left == 0 or not any(_is_lost(reply) for reply in answers.values()):
+        if left == 0 or "digest_not_available" not in {one.code for one in answers.values() if isinstance(one, CtlError)}:
             return answers, mark.log_id.index
-
-
-def _is_lost(reply: DigestReply | CtlError) -> bool:
-    return isinstance(reply, CtlError) and reply.code == "digest_not_available"
 
 
 # -- showing ---------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raft_engine.common.limits import LAG_MAX
 from raftctl.actions import requests
-from raftctl.actions.action import Action, wait_s
+from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
@@ -22,7 +22,7 @@ from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.progress import await_last_entry
-from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
+from raftctl.cluster.models import ActionReply, Address, Expect, Membership
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Flow, Role
@@ -55,6 +55,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
     if is_elsewhere:
         measured += f" at {_at(membership, node)}"
     rule = finding("not-a-member", not is_elsewhere, measured, f"node {node} is not a member yet")
+    effect = f"node {node} ({address.raft}) receives all data and does not vote"
     action = _change(
         session,
         observed,
@@ -66,13 +67,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node in after.membership.members and not after.why_behind(node, LAG_MAX),
         done=f"node {node} is a member and has caught up",
-        more=[
-            Advice(
-                f"node {node} ({address.raft}) receives all data and does not vote",
-                "to make it a voter afterwards",
-                Command("member promote", node),
-            )
-        ],
+        more=[Advice(effect, "to make it a voter afterwards", Command("member promote", node))],
     )
     return replace(
         action,
@@ -116,18 +111,11 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     rules = []
     is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
     if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses contact with the follower at once
-        rules = [
-            finding(
-                "quorum-without-target",
-                has_quorum_without(observed, node),
-                f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}",
-                "a quorum without that node",
-                hint=Advice(
-                    "check the address", "if writes may stop until the node has moved, add --override quorum-without-target"
-                ),
-                overridable=True,
-            )
-        ]
+        measured = f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}"
+        holds, wanted = has_quorum_without(observed, node), "a quorum without that node"
+        anyway = "if writes may stop until the node has moved, add --override quorum-without-target"
+        hint = Advice("check the address", anyway)
+        rules = [finding("quorum-without-target", holds, measured, wanted, hint=hint, overridable=True)]
     return _change(
         session,
         observed,
@@ -150,29 +138,20 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
         check_member(observed, node)
     membership = observed.membership
     lags = [lag for node in nodes if node not in membership.voters and (lag := observed.why_behind(node, LAG_MAX))]
+    learners, wanted = are("learner", membership.learners), node_list(nodes, "is a learner", "are learners")
+    progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
     rules = [
-        finding(
-            "target-learner",
-            {*nodes} <= {*membership.members},
-            are("learner", membership.learners),
-            node_list(nodes, "is a learner", "are learners"),
-            hint=Command("member add", HOST),
-        ),
-        finding(
-            "target-caught-up",
-            not lags,
-            "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up",
-            f"at most {LAG_MAX} entries behind, and receiving entries",
-        ),
+        finding("target-learner", {*nodes} <= {*membership.members}, learners, wanted, hint=Command("member add", HOST)),
+        finding("target-caught-up", not lags, progress, f"at most {LAG_MAX} entries behind, and receiving entries"),
     ]
-    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, role=Role.VOTER)
+    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
 
 
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     leader_of(session, observed)
     check_member(observed, node)
-    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], role=Role.LEARNER)
+    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], Role.LEARNER)
 
 
 def remove(session: Session, observed: Observation, node: int, *later: int) -> Action:
@@ -206,13 +185,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
 
 
 def _of_voters(
-    session: Session,
-    observed: Observation,
-    nodes: Sequence[int],
-    voters: Collection[int],
-    rules: list[Finding],
-    *,
-    role: Role,
+    session: Session, observed: Observation, nodes: Sequence[int], voters: Collection[int], rules: list[Finding], role: Role
 ) -> Action:
     retain = role is Role.LEARNER
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
@@ -260,7 +233,7 @@ def _change(
     def check_and_send() -> ActionReply:
         if any(observed.is_up(node) for node in observed.membership.voters if node not in voters):
             enforce([_stores_fresh_entry(session, observed, voters)], what)
-        return send(_expectation(leader))
+        return send(None if leader is None else same_members_as(leader))
 
     return Action(
         name=name,
@@ -297,13 +270,6 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
     if planned.is_etcd and now.statuses and now.membership.differs_from(planned.membership):
         raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
     return _quorum("quorum-after", now, voters)
-
-
-def _expectation(leader: NodeStatus | None) -> Expect | None:
-    """Return the condition of the request: the leader, its term and the members are as the plan saw them."""
-    if leader is None:
-        return None
-    return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
 
 
 def _words(numbers: Count) -> str:

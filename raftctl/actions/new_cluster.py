@@ -257,16 +257,11 @@ def _part(session: Session, plan: RestorePlan, size: int, offset: int, data: byt
     """Send a part, and retry while the node is unreachable. That is safe, as the node knows what it
     has received.
     """
-    is_last = offset + len(data) == size
+    wait_s = _CHECK_WAIT_S if offset + len(data) == size else 0.0
     while True:
         try:
             return session.engine.begin_with_backup(
-                plan.first,
-                checksum=plan.checksum,
-                size_bytes=size,
-                offset=offset,
-                data=data,
-                wait_s=_CHECK_WAIT_S if is_last else 0.0,
+                plan.first, checksum=plan.checksum, size_bytes=size, offset=offset, data=data, wait_s=wait_s
             )
         except CtlError as error:
             if error.code == "fatal":  # such as a full disk

@@ -144,9 +144,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
         cluster=observed.cluster,
         send=lambda: session.client.heartbeat(wait_s=wait_s(session)),
         seen=seen,
-        steps=[f"node {leader.node_id} sends a heartbeat to {listed(leader.replication or ())}"]
-        if leader is not None
-        else [],
+        steps=[f"node {leader.node_id} sends a heartbeat to {listed(leader.replication or ())}"] if leader else [],
         findings=[has_leader(observed), *quorum_warning(observed)],
     )
 
@@ -159,10 +157,6 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         end = index_of(status.snapshot) if status is not None else 0
         return f"snapshot up to {end}" if status is not None and end >= applied else None
 
-    def builds(after: Observation) -> bool:
-        status = after.status(node)
-        return status is not None and status.building_snapshot
-
     return Action(
         name="snapshot",
         what=f"take a snapshot on node {node} of cluster {observed.cluster}",
@@ -172,7 +166,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         cluster=observed.cluster,
         send=lambda: session.engine.snapshot(node, wait_s=wait_s(session)),
         seen=seen,
-        works=builds,
+        works=lambda after: (status := after.status(node)) is not None and status.building_snapshot,
         has_work=seen(observed) is None,
         steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
     )
@@ -295,14 +289,8 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         return action
     text = f"node {to} already leads term {leader.term}"  # so no request is sent
     reply = replace(action.reply(to, text), observed=True, leader=to, term=leader.term)
-    return replace(
-        action,
-        tier=Tier.MILD,
-        has_work=False,
-        send=lambda: reply,
-        seen=lambda _after: text,
-        steps=[f"{text}: nothing to do"],
-    )
+    steps = [f"{text}: nothing to do"]
+    return replace(action, tier=Tier.MILD, has_work=False, send=lambda: reply, seen=lambda _after: text, steps=steps)
 
 
 def allow_next_revert(session: Session, observed: Observation, to: int, *, allow: bool, ttl_s: float) -> Action:
@@ -350,6 +338,8 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
     status = reachable_status(observed, node)
     holder = run if run is not None and node in run.nodes and status.stopped else None
     text = "no run is using the node" if holder is None else printable(holder.text)
+    wanted = "the engine was not stopped by a run"
+    starts = f"node {node} starts its engine with the data that it has"
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
@@ -365,16 +355,8 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         cluster=observed.cluster,
         send=lambda: session.engine.start_raft(node),
         seen=seen,
-        findings=[
-            finding(
-                "no-lock", holder is None, text, "the engine was not stopped by a run", hint=see("doctor"), overridable=True
-            )
-        ],
-        steps=[
-            f"node {node} starts its engine with the data that it has"
-            if status.stopped
-            else f"the engine of node {node} is already running"
-        ],
+        findings=[finding("no-lock", holder is None, text, wanted, hint=see("doctor"), overridable=True)],
+        steps=[starts if status.stopped else f"the engine of node {node} is already running"],
     )
 
 

@@ -129,14 +129,10 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         )
     silent = [node.management for node in observed.nodes if node.status is None]
     if silent:
-        raise CtlError(
-            "unreachable",
-            f"these endpoints do not answer: {', '.join(silent)}",
-            hint=Advice(
-                Advice("start those nodes, or list the members with --member"),
-                *("to correct a host that you gave to cluster new", Command("cluster new", observed.cluster, f"ID={HOST}")),
-            ),
-        )
+        correct = Command("cluster new", observed.cluster, f"ID={HOST}")
+        start = Advice("start those nodes, or list the members with --member")
+        advice = Advice(start, "to correct a host that you gave to cluster new", correct)
+        raise CtlError("unreachable", f"these endpoints do not answer: {', '.join(silent)}", hint=advice)
     advertised = {
         node.node_id: msgspec.convert((node.raw or {}).get("advertised", {}), Address)
         for node in observed.nodes
@@ -147,10 +143,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     return advertised
 
 
-def runtime_config_get(
-    session: Session,
-    node: OnlyNodeOption = None,
-) -> None:
+def runtime_config_get(session: Session, node: OnlyNodeOption = None) -> None:
     """Show which automatic actions are switched on."""
     observed = session.observe(full_timeout_for=() if node is None else [node])
     chosen = observed.nodes

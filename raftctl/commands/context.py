@@ -31,14 +31,9 @@ def list_contexts(session: Session) -> None:
     """List the contexts; * marks the current one."""
     config = read_config()
     current = session.settings.context_name
-    items = [
-        {"name": name, "current": name == current, "endpoints": [without_passwords(url) for url in entry.endpoints]}
-        for name, entry in sorted(config.contexts.items())
-    ]
-    rows = [
-        ["*" if name == current else "", name, without_passwords(", ".join(entry.endpoints))]
-        for name, entry in sorted(config.contexts.items())
-    ]
+    urls = {name: [*map(without_passwords, entry.endpoints)] for name, entry in sorted(config.contexts.items())}
+    items = [{"name": name, "current": name == current, "endpoints": urls[name]} for name in urls]
+    rows = [["*" if name == current else "", name, ", ".join(urls[name])] for name in urls]
     table = Table([Column(""), Column("NAME"), Column("ENDPOINTS")], rows)
     if not items:
         session.output.note(Advice("no contexts yet; to add one", Command("context add", NAME, endpoint=URL)))

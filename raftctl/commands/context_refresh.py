@@ -27,14 +27,9 @@ def refresh(session: Session) -> None:
     """
     name, entry = session.settings.context_name, session.settings.context_or_none
     if session.flags.endpoint:
-        raise usage(
-            "--endpoint replaces the context, so there is none to refresh",
-            Advice(
-                Advice("leave out --endpoint"),
-                *("if no endpoint of the context answers", Command("context remove", NAME)),
-                *("then", Command("context add", NAME, endpoint=URL)),
-            ),
-        )
+        remove, add = Command("context remove", NAME), Command("context add", NAME, endpoint=URL)
+        advice = Advice(Advice("leave out --endpoint"), "if no endpoint of the context answers", remove, "then", add)
+        raise usage("--endpoint replaces the context, so there is none to refresh", advice)
     if name is None or entry is None:
         choose = Advice("to choose a context", Command("context refresh", c=NAME))
         raise CtlError("config", "no context is in use, so there is none to refresh", hint=choose)

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.action import Plan
 from raftctl.actions.etcd import space as etcd_space
 from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of
 from raftctl.actions.perform import approve, perform
 from raftctl.advice import Advice, Command
 from raftctl.cluster.observation import ALL_NODES
-from raftctl.commands.options import node_option
+from raftctl.commands.options import argument, node_option, option
 from raftctl.deadline import timeout_means
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -23,10 +21,7 @@ _SAVED_WITHIN_S: Final = 3600.0
 
 
 @timeout_means(_REWRITTEN_WITHIN_S)
-def compact(
-    session: Session,
-    upto: Annotated[int, typer.Option("--upto", min=1, metavar="REVISION", help="Oldest revision to keep.")],
-) -> None:
+def compact(session: Session, upto: Annotated[int, option("--upto REVISION", "Oldest revision to keep.", min=1)]) -> None:
     """Delete the history of etcd's keys before a revision."""
     perform(session, [etcd_space.compact(session.etcd, session.observe_with_leader(), upto)])
 
@@ -36,10 +31,7 @@ def defragment(
     session: Session,
     node: Annotated[int | None, node_option("Only this member; default: all.")] = None,
     threshold: Annotated[
-        str | None,
-        typer.Option(
-            "--threshold", metavar="SHARE|SIZE", help="Skip members with less unused space than this, such as 30% or 200MiB."
-        ),
+        str | None, option("--threshold SHARE|SIZE", "Skip members with less unused space than this, such as 30% or 200MiB.")
     ] = None,
 ) -> None:
     """Shrink etcd's database files member by member.
@@ -70,7 +62,7 @@ def clear_alarms(session: Session) -> None:
 @timeout_means(_SAVED_WITHIN_S)
 def save_snapshot(
     session: Session,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")],
+    file: Annotated[str, argument("FILE", "File to write.")],
     node: Annotated[int | None, node_option("Member that takes the snapshot; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""

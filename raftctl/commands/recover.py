@@ -103,18 +103,10 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
         if not isinstance(status, NodeStatus):
             continue
         if status.node_id == recovery.chosen and status.cluster_id == recovery.old_cluster_id:
-            raise CtlError(
-                "refused",
-                f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out",
-                unchanged=True,
-                hint=Advice(
-                    f"the node was started after its report was made, so {plan_file} is out of date",
-                    TO_REPORT,
-                    "then",
-                    _PLAN,
-                ),
-                rule_ids=["all-prepared"],
-            )
+            message = f"node {recovery.chosen} still belongs to the old cluster, so the plan was not carried out"
+            why = f"the node was started after its report was made, so {plan_file} is out of date"
+            hint = Advice(why, TO_REPORT, "then", _PLAN)
+            raise CtlError("refused", message, unchanged=True, hint=hint, rule_ids=["all-prepared"])
 
 
 def read_plan(name: str) -> RecoveryPlan:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -102,13 +103,7 @@ def show(session: Session, run: RunArgument) -> None:
     if found.torn_bytes:
         session.output.warn(f"the last line of {found.path} is incomplete: raftctl exited while writing it")
     rows = [
-        [
-            str(record["at"]),
-            str(record["event"]),
-            str(record.get("step", "")),
-            _what(record),
-        ]
-        for record in found.records
+        [str(record["at"]), str(record["event"]), str(record.get("step", "")), _what(record)] for record in found.records
     ]
     data = {
         "run": found.run_id,
@@ -200,25 +195,20 @@ def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | No
     session.output.show("plan", fields | {"changed": to is not None}, view, names=[found.run_id])
 
 
-def _is_file(run: str) -> bool:
-    """Whether this names a journal file, and not a run of this machine."""
-    return "/" in run or run.endswith(".jsonl")
-
-
 def _path(run: str) -> Path:
     return path_of(run, "RUN", code="usage")
 
 
 def _go_on(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
-        if not _is_file(run):
+        if "/" not in run and not run.endswith(".jsonl"):  # a run of this machine, not a journal file
             file = find_run(run)
         elif session.flags.dry_run:
             file = read_copy(_path(run))
         else:
             file = find_run(import_journal(_path(run), lambda copy: _confirm_foreign(session, copy)))
     its = _its_session(session, file)
-    try:
+    with nullcontext() if its is session else closing(its):
         if session.flags.dry_run:
             with reporting(its):
                 file.check_intact()
@@ -227,9 +217,6 @@ def _go_on(session: Session, run: str, *, undo: bool) -> None:
         else:
             (runner.abort if undo else runner.resume)(its, file.run_id)
         session.exit_code = its.exit_code
-    finally:
-        if its is not session:
-            its.close()
 
 
 def _confirm_foreign(session: Session, copy: RunFile) -> None:

@@ -143,11 +143,8 @@ def health(
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:
         waited_s = session.timeout_s
-        session.output.note(
-            f"the cluster did not become healthy within {waited_s:g} s"
-            if waited_s
-            else "the cluster is not healthy (polled once: --timeout 0)"
-        )
+        late = f"the cluster did not become healthy within {waited_s:g} s"
+        session.output.note(late if waited_s else "the cluster is not healthy (polled once: --timeout 0)")
     errors = [node.error for node in observed.nodes if node.error is not None]
     if not observed.statuses and any(error.code in {"unauthorized", "forbidden"} for error in errors):
         raise CtlError(errors[0].code, errors[0].detail, hint=CREDENTIALS_HINT)

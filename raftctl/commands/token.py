@@ -6,7 +6,7 @@ import itertools
 import re
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
@@ -18,7 +18,7 @@ from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.advice import NAME, Advice, Command
-from raftctl.checks.findings import finding
+from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import typed_option
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
@@ -26,7 +26,7 @@ from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_text
 from raftctl.config.settings import Flags, Settings
-from raftctl.credentials.certificate_folder import certificates_in
+from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.credentials.folder_choice import choose_folder, cluster_of
 from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.secret_files import NewFile
@@ -204,33 +204,7 @@ def revoke(
                 "not_found_here", message, unchanged=True, hint=Advice("see", folder.command(Command("token list")))
             )
         gone = [line for line in lines if owner_name(line.name) in wanted or line.id in wanted - owners]
-        left = [line for line in lines if line not in gone]
-        by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
-        hint = Advice("first run", folder.command(Command("token create", "admin", NAME)))
-        rules = [
-            finding(
-                "takes-effect",
-                not by_name,
-                f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them",
-                "no other line that admits the same certificate",
-                hint=folder.command(Command("token revoke", *names, *(line.id for line in by_name))),
-            ),
-            finding(
-                "token-left",
-                bool(left),
-                f"{counted(len(left), 'credential')} would be left",
-                "at least one credential, because nodes ignore an empty tokens file",
-                hint=hint,
-            ),
-            finding(
-                "admin-left",
-                has_admin(left) or not has_admin(lines),
-                "an admin is left" if has_admin(left) else "no admin would be left",
-                "an admin, who can change members and rebuild nodes",
-                hint=hint,
-                overridable=True,
-            ),
-        ]
+        rules = list(_rules_to_revoke(folder, names, gone, [line for line in lines if line not in gone]))
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
         # `folder_at` has checked --confirm.
         plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
@@ -250,6 +224,23 @@ def revoke(
     for host in (line.host for line in gone if line.host and not has_id(line.host)):
         session.output.note(f"Never write cert:{host} into the file again: that line would admit the revoked certificate.")
     tell_of_tokens(session, folder)
+
+
+def _rules_to_revoke(
+    folder: CertificateFolder, names: list[str], gone: list[TokenLine], left: list[TokenLine]
+) -> Iterator[Finding]:
+    by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
+    measured = f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them"
+    revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in by_name)))
+    yield finding("takes-effect", not by_name, measured, "no other line that admits the same certificate", hint=revoke_all)
+
+    hint = Advice("first run", folder.command(Command("token create", "admin", NAME)))
+    wanted = "at least one credential, because nodes ignore an empty tokens file"
+    yield finding("token-left", bool(left), f"{counted(len(left), 'credential')} would be left", wanted, hint=hint)
+
+    measured = "an admin is left" if has_admin(left) else "no admin would be left"
+    wanted = "an admin, who can change members and rebuild nodes"
+    yield finding("admin-left", has_admin(left) or not has_admin(gone), measured, wanted, hint=hint, overridable=True)
 
 
 def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:

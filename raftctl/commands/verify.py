@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
-import typer
-
 from raftctl.actions.digest_comparison import compare, comparison_data, view_of
+from raftctl.commands.options import option
 from raftctl.deadline import timeout_means
 from raftctl.session import Session
 
@@ -21,11 +20,10 @@ def digest(
     session: Session,
     at: Annotated[
         int | None,
-        typer.Option(
-            "--at",
+        option(
+            "--at INDEX",
+            "Log index of the entry that an earlier comparison used as its marker; default: compare the current data.",
             min=1,
-            metavar="INDEX",
-            help="Log index of the entry that an earlier comparison used as its marker; default: compare the current data.",
         ),
     ] = None,
 ) -> None:

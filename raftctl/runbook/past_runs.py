@@ -111,11 +111,8 @@ def why_too_soon(session: Session, observed: Observation, node: int | None) -> s
     for run in read_runs():
         is_of_node = (run.began.cluster_id, run.began.node) == (observed.cluster_id, node)
         is_unrecorded = is_of_node and run.outcome in {"done", "undone"} and all(one.run != run.run_id for one in attempts)
-        if (
-            is_unrecorded
-            and run.progress.facts.get("is_attempt")
-            and abs(time.time() - run.path.stat().st_mtime) < interval_s
-        ):
+        is_attempt = is_unrecorded and run.progress.facts.get("is_attempt")
+        if is_attempt and abs(time.time() - run.path.stat().st_mtime) < interval_s:
             return f"{needed} run {run.run_id}, so check its disk and memory first"
     return ""
 

@@ -102,7 +102,7 @@ FAULTS = (
         3,
         "member add, member promote, member demote, second operator",
         "a change of members undoes one that was made since its plan",
-        ("actions.membership", "return send(_expectation(leader))", "return send(None)"),
+        ("actions.membership", "return send(None if leader is None else same_members_as(leader))", "return send(None)"),
     ),
     fault(
         "dry_run_acts",
@@ -138,7 +138,7 @@ FAULTS = (
         4,
         "rejoin-node, move leadership",
         "a run fails if the leader changes between a poll and a request",
-        ("runbook.steps.goal", "error.code not in _PASSING\n", "True\n"),
+        ("runbook.steps.goal", "error.code in _PASSING or", "False or"),
     ),
     fault(
         "undo_leaves_the_engine_stopped",

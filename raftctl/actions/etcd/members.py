@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action
 from raftctl.actions.triggers import leader_of, transfer_leader
 from raftctl.advice import Advice, Command, N
-from raftctl.checks.findings import finding
+from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import Observation
@@ -36,9 +37,6 @@ def parse_member(member: str) -> tuple[str, str]:
 def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     """Add a learner, which may be started afterwards. `member` has the form `NAME=PEER-URL`."""
     name, url = parse_member(member)
-    membership = observed.membership
-    places = dict.fromkeys(address.raft for address in membership.nodes.values())
-    same = [status.node_id for status in observed.statuses if status.etcd and status.etcd.name == name]
     return Action(
         name="add_learner",
         what=f"add {name} to cluster {observed.cluster} as a learner",
@@ -48,39 +46,34 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         cluster=observed.cluster,
         send=lambda: client.add_member(name, url),
         seen=lambda after: f"{url} is a learner" if has_peer_url(after, url) else None,
-        findings=[
-            has_leader(observed),
-            finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "an unused peer URL"),
-            finding(
-                "name-free",
-                not same,
-                node_list(same, "has this name", "have this name") if same else "the name is free",
-                f"no member is called {name}",
-            ),
-            finding(
-                "one-learner",
-                not membership.learners,
-                f"learners: {listed(membership.learners)}",
-                "no other learner",
-                hint=Advice("first remove that learner, or promote it", Command("member promote", N)),
-                overridable=True,  # etcd 3.6 has --max-learners
-            ),
-            finding(
-                "all-answer",
-                not observed.down,
-                f"unreachable: {listed(observed.down)}",
-                "every member answers",
-                hint=Advice(
-                    "first start or remove the unreachable member",
-                    "etcd adds a member while another is down only from 3.5.30 and 3.6.11 on",
-                ),
-                overridable=True,
-            ),
-        ],
+        findings=list(_rules_to_add(observed, name, url)),
         steps=[
             "the quorum does not change",
             Advice("start the member with the options that are printed, then", Command("member promote", N)),
         ],
+    )
+
+
+def _rules_to_add(observed: Observation, name: str, url: str) -> Iterator[Finding]:
+    learners, down = observed.membership.learners, observed.down
+    yield has_leader(observed)
+
+    places = dict.fromkeys(address.raft for address in observed.membership.nodes.values())
+    yield finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "an unused peer URL")
+
+    same = [status.node_id for status in observed.statuses if status.etcd and status.etcd.name == name]
+    measured = node_list(same, "has this name", "have this name") if same else "the name is free"
+    yield finding("name-free", not same, measured, f"no member is called {name}")
+
+    # This rule can be overridden, because etcd 3.6 has --max-learners.
+    measured = f"learners: {listed(learners)}"
+    hint = Advice("first remove that learner, or promote it", Command("member promote", N))
+    yield finding("one-learner", not learners, measured, "no other learner", hint=hint, overridable=True)
+
+    versions = "etcd adds a member while another is down only from 3.5.30 and 3.6.11 on"
+    hint = Advice("first start or remove the unreachable member", versions)
+    yield finding(
+        "all-answer", not down, f"unreachable: {listed(down)}", "every member answers", hint=hint, overridable=True
     )
 
 

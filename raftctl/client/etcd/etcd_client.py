@@ -269,11 +269,7 @@ class EtcdClient:
         return Place(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
 
     def is_silent(self, url: str) -> bool:
-        try:
-            self._status_at(url)
-        except CtlError as error:
-            return error.code == "unreachable"
-        return False
+        return isinstance(reply := or_error(self._status_at, url), CtlError) and reply.code == "unreachable"
 
     def answer_at(self, url: str) -> Status | None:
         """Return the status of whichever member answers at a URL, or None if no member answers.
@@ -446,10 +442,8 @@ class EtcdClient:
 
     def confirmed_revision(self, node: int) -> int | None:
         """Return a member's revision once the member has every acknowledged write, or None if that cannot be confirmed."""
-        try:
-            return header_of(self._ask(node, "KV/Range", encode({1: RECORD_KEY}))).revision
-        except CtlError:
-            return None
+        reply = or_error(self._ask, node, "KV/Range", encode({1: RECORD_KEY}))
+        return None if isinstance(reply, CtlError) else header_of(reply).revision
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: the database, followed by the database's SHA-256."""

@@ -26,14 +26,13 @@ def encode(fields: Mapping[int, int | bytes | str | Sequence[str]]) -> bytes:
     for number, value in fields.items():
         if not value:
             continue
-        if not isinstance(value, int | bytes | str):
-            message += b"".join(encode({number: one}) for one in value)
-            continue
         if isinstance(value, int):
             message += _varint(number << 3 | _VARINT) + _varint(int(value))
-        else:
+        elif isinstance(value, bytes | str):
             data = value.encode() if isinstance(value, str) else value
             message += _varint(number << 3 | _BYTES) + _varint(len(data)) + data
+        else:
+            message += b"".join(encode({number: one}) for one in value)
     return bytes(message)
 
 

@@ -82,14 +82,7 @@ class Drain(Runbook):
         campaigned = status is None or status.runtime_config.enable_elect
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
         has_work = status is None or (not campaigned if self.params.undo else campaigned or observed.leads(node))
-        return Plan(
-            what=what,
-            findings=findings,
-            steps=steps,
-            tier=Tier.MODERATE,
-            state=state,
-            has_work=has_work,
-        )
+        return Plan(what=what, findings=findings, steps=steps, tier=Tier.MODERATE, state=state, has_work=has_work)
 
     def steps(self) -> Sequence[Step]:
         node = self._node
@@ -106,10 +99,7 @@ class Drain(Runbook):
                 why_gone=partial(why_gone, node),
             ),
             Step(
-                name="hand-over",
-                title=f"Transfer leadership away from node {node}",
-                rules=self._may_go,
-                do=self._hand_over,
+                name="hand-over", title=f"Transfer leadership away from node {node}", rules=self._may_go, do=self._hand_over
             ),
         ]
 

@@ -135,35 +135,22 @@ class FinishRecovery(Runbook):
         }
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
-        text = "; ".join(strangers[node] for node in sorted(strangers))
+        text = "; ".join(strangers[node] for node in sorted(strangers)) or f"all belong to cluster {wanted[:8]}, or to none"
         join, known = EngineCommand("new-cluster", config="node.toml", join=wanted), [*filter(None, statuses.values())]
         remedy = Advice(*(site_among(known, node).while_stopped(f"node {node}", join) for node in sorted(strangers)))
         if self.params.first in strangers:  # the first node holds the data from which the cluster continues
             remedy = Advice(
                 f"keep the data of node {self.params.first}, and check that this plan was the one carried out there"
             )
+        prepared = f"every node is part of cluster {wanted[:8]}, or empty"
+        running = node_list(silent, "does not answer", "do not answer") if silent else "every node answers"
+        start = f"start {node_list(silent)}" if silent else ""
+        kept = f"{node_list(emptied)} returned without data" if emptied else "every member has its data"
+        rejoin = Command("rejoin-node", emptied[0]) if emptied else ""
         return [
-            finding(
-                "all-prepared",
-                not strangers,
-                text or f"all belong to cluster {wanted[:8]}, or to none",
-                f"every node is part of cluster {wanted[:8]}, or empty",
-                hint=remedy,
-            ),
-            finding(
-                "all-running",
-                not silent,
-                node_list(silent, "does not answer", "do not answer") if silent else "every node answers",
-                "every node runs",
-                hint=f"start {node_list(silent)}" if silent else "",
-            ),
-            finding(
-                "members-kept-data",
-                not emptied,
-                f"{node_list(emptied)} returned without data" if emptied else "every member has its data",
-                "no member came back with another data directory",
-                hint=Command("rejoin-node", emptied[0]) if emptied else "",
-            ),
+            finding("all-prepared", not strangers, text, prepared, hint=remedy),
+            finding("all-running", not silent, running, "every node runs", hint=start),
+            finding("members-kept-data", not emptied, kept, "no member came back with another data directory", hint=rejoin),
         ]
 
     def _warnings(self, observed: Observation) -> Iterator[Finding]:

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -23,17 +24,8 @@ class HttpDriver(Driver):
         self._until(self.run.session.engine.stop_raft, stopped=True)
 
     def _wipe(self, order: WipeOrder) -> str:
-        def ask() -> str:
-            reply = self.run.session.engine.wipe(
-                self.node,
-                cluster=self.run.state.cluster,
-                recover_until=order.recover_until,
-                reason=order.reason,
-                expect_run=order.engine_run,
-            )
-            return reply.retired_to
-
-        return self._answered(ask)
+        wipe = partial(self.run.session.engine.wipe, self.node, cluster=self.run.state.cluster, reason=order.reason)
+        return self._answered(lambda: wipe(recover_until=order.recover_until, expect_run=order.engine_run)).retired_to
 
     def _restore(self, retired: str) -> None:
         name = Path(retired).name  # a node may report the directory's whole path

@@ -233,13 +233,10 @@ class LocalMember:
         moves += [] if log is None else [(log, log.with_name(f"{log.name}.retired-{now}"))]
         done = []
         for source, target in moves:
-            try:
+            # The directory may be lost, or an interrupted run may have renamed it.
+            with os_errors_as("command_failed", f"{source} cannot be renamed"), contextlib.suppress(FileNotFoundError):
                 source.rename(target)
-            except FileNotFoundError:
-                continue  # the directory is lost, or an interrupted run has renamed it
-            except OSError as error:
-                raise CtlError("command_failed", f"{source} cannot be renamed: {error.strerror}") from error
-            done.append(f"{source} is now {target}")
+                done.append(f"{source} is now {target}")
         return "; ".join(done) or f"there is no data in {data}"
 
     def start(self, initial_cluster: str, *, as_before: bool = False) -> str:

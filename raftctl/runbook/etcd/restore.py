@@ -110,12 +110,7 @@ class EtcdRestore(Runbook):
                 do=self._load,
             ),
             Step(name="start", title="Start all members", precheck=self._look, rules=self._to_load, do=self._start),
-            Step(
-                name="prove",
-                title="Compare the data of all members",
-                rules=lambda run, _: [self._is_latest(run)],
-                do=self._prove,
-            ),
+            Step(name="prove", title="Compare the data of all members", rules=self._to_prove, do=self._prove),
         ]
 
     # -- rules -------------------------------------------------------------------------------------
@@ -146,6 +141,9 @@ class EtcdRestore(Runbook):
     def _to_load(self, run: Run, _observed: Observation) -> list[Finding]:
         returned = self._returned(run, self._clusters(run))
         return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
+
+    def _to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
+        return [self._is_latest(run)]
 
     def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
         """Return the rule that stops an undo if the new cluster forms meanwhile. `why_no_undo` decides

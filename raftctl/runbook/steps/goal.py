@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Final, TypeVar
 
+from raftctl.actions.action import same_members_as
 from raftctl.cluster.models import Expect, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -91,11 +92,8 @@ def retry_on_leader_change(
             if not again():
                 raise
         except CtlError as error:
-            if (
-                error.code not in _PASSING
-                and error.code not in passing
-                and not (error.outcome_unknown and error.is_transient)
-            ):
+            may_pass = error.code in _PASSING or error.code in passing or (error.outcome_unknown and error.is_transient)
+            if not may_pass:
                 raise
             if error.message != last_message:
                 last_message = error.message
@@ -121,8 +119,7 @@ def same_members(observed: Observation) -> Expect:
     Raises:
         CtlError: No node leads.
     """
-    leader = leader_of(observed)
-    return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+    return same_members_as(leader_of(observed))
 
 
 def is_settled(observed: Observation) -> bool:
