@@ -83,11 +83,3 @@ async def test_a_deletion_yields_to_clients_that_write_meanwhile(node, client, m
     monkeypatch.setattr(node.store, "yield_to_writers", lambda _, are_active: yielded.append(are_active))
     await delete(client, f"prefix=&upto_revision={seen}")
     assert yielded == [has_writer]
-
-
-async def test_a_follower_refuses_before_it_scans(node, client, monkeypatch):
-    seen, scans = await put(client, "a"), []
-    monkeypatch.setattr(kv, "next_deletion", lambda *arguments: scans.append(arguments))
-    monkeypatch.setattr(type(node.raft), "term_and_leader", (2, 2))
-    reply = await client.delete(f"/v1/kv?prefix=&upto_revision={seen}")
-    assert (reply.status_code, reply.json()["leader"]["id"], scans) == (421, 2, [])

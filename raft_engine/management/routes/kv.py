@@ -209,9 +209,7 @@ class KeyValueRoutes:
         await self._until_readable(query)
         limit, has_rivals = OPERATIONS_MAX if after else FIRST_KEYS, False
         while True:
-            _term, leader = self._context.raft().term_and_leader  # raises for a stopped engine, which has no store
-            if leader not in {None, self._context.node.node_id}:  # the write would be refused, so spare the scan
-                raise ProblemError(RefusalCode.NOT_LEADER.value, f"node {leader} leads", leader=leader)
+            self._context.raft()  # a stopped engine has no store
             store = self._context.node.store
             check_absence_is_proved(store)
             alone_upto = store.last_applied.index + 1
