@@ -15,8 +15,8 @@ from systems import HERE, BenchError, Ours, System, free_ports
 PEER = "ZooKeeper with kazoo"
 PEER_AT_LEADER = f"{PEER} at its leader"
 JAR = Path("/usr/share/java/zookeeper.jar")
-WARM_UP_S = 10.0
-"""The JVM compiles its hot code meanwhile."""
+WARM_UP = ("write", "read", "lock", "job", "write", "write")
+"""The JVM compiles its hot code meanwhile. After only ten seconds, single writes have about half their final rate."""
 RATES = (
     ("writes", "write", "threads", {1: 1.3, 16: 2.0}),
     ("writes", "write", "tasks", {1: 1.1, 16: 1.0}),
@@ -94,7 +94,9 @@ def connect(options: Options) -> Iterator[Row]:
         systems: dict[str, System] = {name: Shared(tree=tree) for name, tree in trees_of(options).items()}
         systems[PEER] = ZooKeeper()
         for system in systems.values():
-            measure(stack.enter_context(system), "threads", "write", 16, min(WARM_UP_S, options.seconds * options.rounds))
+            stack.enter_context(system)
+        for action in WARM_UP:
+            measure(systems[PEER], "threads", action, 16, options.seconds * options.rounds)
         systems[PEER_AT_LEADER] = systems[PEER]
         for title, action, kind, goals in RATES:
             for callers, goal in goals.items():
