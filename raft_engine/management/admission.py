@@ -144,9 +144,8 @@ class Admission:
             idle = [(not client.is_silent, since, client) for client, since in self._idle(now)]
             # Connections that never sent anything are closed first, because strangers can open such
             # connections again and again.
-            self._candidates.extend(
-                (since, client) for _, since, client in nsmallest(_CANDIDATES, idle, key=itemgetter(0, 1))
-            )
+            longest = nsmallest(_CANDIDATES, idle, key=itemgetter(0, 1))
+            self._candidates.extend((since, client) for _, since, client in longest)
 
     def _idle(self, now: float) -> Iterator[tuple[Client, float]]:
         """Yield the connections that may be closed, and since when they are idle."""
@@ -211,9 +210,8 @@ class Bodies:
         """
         if not self.takes(count):
             detail = f"the requests in progress occupy {self.held_bytes} bytes; nothing was accepted"
-            raise ProblemError(
-                RefusalCode.OVERLOADED.value, detail, hint="try again later, with fewer large requests at once"
-            )
+            hint = "try again later, with fewer large requests at once"
+            raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint=hint)
 
     def give_back(self, count: int) -> None:
         self.held_bytes -= count

@@ -259,9 +259,8 @@ class ManagementApp:
                 if self.context.node.security.tokens:
                     problem.hint = AFTER_REDIRECT
         visible = metrics if self.context.knows(scope) else None
-        await self.reply(
-            scope, send, problem_reply(problem, visible, self.context.node.tls), self.context.standing(fresh=True)
-        )
+        reply = problem_reply(problem, visible, self.context.node.tls)
+        await self.reply(scope, send, reply, self.context.standing(fresh=True))
 
 
 class _Row:
@@ -307,10 +306,8 @@ class _Row:
         key = idempotency_key(call.fields)
         if self.endpoint.is_call:
             if key is not None:
-                raise malformed(
-                    "this path takes no Idempotency-Key",
-                    "use a session to make the command safe to retry, as connect() does",
-                )
+                hint = "use a session to make the command safe to retry, as connect() does"
+                raise malformed("this path takes no Idempotency-Key", hint)
             return await self.endpoint.handle(call)
         if key is None:
             return await self._change(scope, call, caller)

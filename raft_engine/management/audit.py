@@ -97,14 +97,9 @@ class AuditLog:
         outcome = _Outcome()
         with suppress(*UNREADABLE):
             outcome = msgspec.json.decode(reply.body, type=_Outcome)
-        took_s = asyncio.get_running_loop().time() - change.begun
+        took_ms = round((asyncio.get_running_loop().time() - change.begun) * 1000)
         await self._write(
-            id=change.id,
-            event="end",
-            status=reply.status,
-            code=outcome.code,
-            effective=outcome.effective,
-            took_ms=round(took_s * 1000),
+            id=change.id, event="end", status=reply.status, code=outcome.code, effective=outcome.effective, took_ms=took_ms
         )
 
     def refuse(self, scope: Scope, problem: ProblemError) -> None:

@@ -99,10 +99,7 @@ def _tags(value: bytes | None, name: str) -> Tags | None:
     strong: set[bytes] = set()
     weak: set[bytes] = set()
     at = 0
-    while at < len(value):
-        element = _ELEMENT.match(value, at)
-        if element is None:
-            break
+    while element := _ELEMENT.match(value, at):
         at = element.end()
         (weak if element[1] else strong).add(element[2] if element[3] is None else element[3])
     if value[at:].strip(b" \t,") or not (strong or weak):

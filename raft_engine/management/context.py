@@ -138,9 +138,8 @@ class Context:
             return
         unmet = unmet_expectation(expectation_of(expect), metrics_of(self.node))
         if unmet is not None:
-            raise ProblemError(
-                RefusalCode.PRECONDITION_FAILED.value, unmet, hint="check the current status before you retry"
-            )
+            hint = "check the current status before you retry"
+            raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, unmet, hint=hint)
 
     def standing(self, *, fresh: bool = False) -> HeaderList:
         """Return the status headers that every reply has. Unless `fresh` is set, all but

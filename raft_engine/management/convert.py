@@ -66,9 +66,7 @@ def address_of(body: schema.AddressBody) -> NodeAddress:
 
 
 def expectation_of(body: schema.ExpectBody | None) -> Expectation:
-    if body is None:
-        return NOTHING_EXPECTED
-    return msgspec.convert(body, Expectation, from_attributes=True)
+    return NOTHING_EXPECTED if body is None else msgspec.convert(body, Expectation, from_attributes=True)
 
 
 def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:

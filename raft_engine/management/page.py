@@ -29,10 +29,7 @@ def page() -> Reply:
         f"default-src 'none'; style-src '{_hash(style)}'; script-src '{_hash(script)}'; connect-src 'self'; img-src data:; "
         "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     )
-    headers = (
-        (b"content-security-policy", policy.encode()),
-        (b"referrer-policy", b"no-referrer"),
-    )
+    headers = ((b"content-security-policy", policy.encode()), (b"referrer-policy", b"no-referrer"))
     return Reply(200, html.encode(), b"text/html; charset=utf-8", headers)
 
 

@@ -190,9 +190,8 @@ def left_unanswered(method: str) -> ProblemError:
     detail = "the endpoint stopped before the request was finished"
     if method == "GET":
         return ProblemError(RefusalCode.SHUTTING_DOWN.value, detail)
-    return ProblemError(
-        RefusalCode.OUTCOME_UNKNOWN.value, f"{detail}; it may still take effect", hint="read before you retry"
-    )
+    detail += "; it may still take effect"
+    return ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
 
 
 def as_problem(error: Exception) -> ProblemError:

@@ -143,11 +143,9 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
             return
         raise malformed("the request has no Host header")
     if not security.answers_for(fields.host.decode("latin-1")):
-        raise ProblemError(
-            "host_refused",
-            f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}",
-            hint="use an advertised address, or add the name to security.allowed_hosts (allowed_hosts= of open_raft)",
-        )
+        detail = f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}"
+        hint = "use an advertised address, or add the name to security.allowed_hosts (allowed_hosts= of open_raft)"
+        raise ProblemError("host_refused", detail, hint=hint)
 
 
 def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
@@ -166,11 +164,9 @@ def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
         )
     meant = fields.x_raft_node
     if meant is not None and meant != b"%d" % node_id:
-        raise ProblemError(
-            "other_node",
-            f"the request is meant for node {printable(meant.decode('latin-1'))}, but this is node {node_id}",
-            hint="use the node's own address; through a load balancer, repeat the request",
-        )
+        detail = f"the request is meant for node {printable(meant.decode('latin-1'))}, but this is node {node_id}"
+        hint = "use the node's own address; through a load balancer, repeat the request"
+        raise ProblemError("other_node", detail, hint=hint)
 
 
 def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:

@@ -33,12 +33,10 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
     reasons = {status.node_id: why_not(observed, status) for status in observed.statuses}
     able = [status for status in observed.statuses if not reasons[status.node_id] and status.node_id not in failed]
     if not able:
-        reasons_text = "; ".join(
-            f"node {node_id} {why or f'failed: {failed[node_id]}'}" for node_id, why in sorted(reasons.items())
-        )
+        each = [f"node {node_id} {why or f'failed: {failed[node_id]}'}" for node_id, why in sorted(reasons.items())]
         salvage = Advice("to save the intact keys", Command("backup save", FILE, skip_damaged=True))
         hint = Advice(see("doctor"), salvage if any(status.is_damaged for status in observed.statuses) else None)
-        raise CtlError("no_healthy_member", f"no node can make a backup: {reasons_text}", hint=hint)
+        raise CtlError("no_healthy_member", f"no node can make a backup: {'; '.join(each)}", hint=hint)
 
     def rank(status: NodeStatus) -> tuple[int, int]:
         lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0

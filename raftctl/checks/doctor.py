@@ -85,10 +85,8 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     other problems. The code is 0 if there are no findings, or only remarks.
     """
     if not facts.now.statuses:
-        refused = any(
-            node.error is not None and node.error.code in {"unauthorized", "forbidden"} for node in facts.now.nodes
-        )
-        return ExitCode.AUTH if refused else ExitCode.UNREACHABLE
+        codes = {node.error.code for node in facts.now.nodes if node.error is not None}
+        return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE
     quorum = facts.now.quorum
     is_known = not quorum.unknown
     is_stopped = quorum.is_lost or facts.now.has_stalled_leader

@@ -73,11 +73,8 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.leads and leader is not None and status.node_id != leader.node_id:
             evidence = f"claims to lead term {status.term}, but node {leader.node_id} leads term {leader.term}"
-            fix = Advice(
-                "wait a moment; this usually clears by itself",
-                "if it persists, check the node's network links",
-                Command("watch", node=status.node_id),
-            )
+            wait = "wait a moment; this usually clears by itself"
+            fix = Advice(wait, "if it persists, check the node's network links", Command("watch", node=status.node_id))
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
@@ -145,15 +142,11 @@ def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
     up learns of a finished change late, which is not a fault.
     """
     polls = (facts.before.membership, facts.now.membership)
-    if (
-        facts.has_two_polls
-        and facts.now.leader is not None
-        and all(len(one.configs) > 1 or not one.committed for one in polls)
-    ):
+    is_unsettled = all(len(one.configs) > 1 or not one.committed for one in polls)
+    if facts.has_two_polls and facts.now.leader is not None and is_unsettled:
         fix = Advice("the leader finishes the change when a quorum of both voter sets is up", see("status"))
-        yield Diagnosis(
-            Severity.WARN, f"a membership change has not finished: {config_settled(facts.now, None).measured}", fix
-        )
+        evidence = f"a membership change has not finished: {config_settled(facts.now, None).measured}"
+        yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -275,10 +268,8 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(found)}", fix)
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
-        fix = Advice(
-            "no action is needed during an upgrade, because consecutive versions are compatible",
-            f"otherwise use version {found[0]} of raftctl",
-        )
+        harmless = "no action is needed during an upgrade, because consecutive versions are compatible"
+        fix = Advice(harmless, f"otherwise use version {found[0]} of raftctl")
         yield Diagnosis(Severity.INFO, evidence, fix)
 
 

@@ -78,9 +78,8 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
     port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without a port means 80 or 443
     new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
-    search = (
-        Advice("if it has moved", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})) if others else ""
-    )
+    ask_there = Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})
+    search = Advice("if it has moved", ask_there) if others else ""
     if facts.now.answers_only_leader(node.node_id or 0):
         return Advice(
             f"the node is running and the leader reaches it, so check the firewall between this machine and {node.management}",
@@ -150,9 +149,8 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
         status = observed.status(node)
         if status is None or not observed.runs(node):
             continue
-        is_cut_off = facts.has_two_polls and all(
-            poll.absence(node) is Absence.UNREACHED for poll in (facts.before, observed)
-        )
+        polls = (facts.before, observed)
+        is_cut_off = facts.has_two_polls and all(poll.absence(node) is Absence.UNREACHED for poll in polls)
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
             evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
@@ -194,9 +192,8 @@ def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     certificate = known_certificates(facts).get(node)
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
         return renewing_of_node(facts, node, certificate)
-    return why.advice or Advice(
-        "to see the certificate that it presents", Command("cert show", facts.now.membership.nodes[node].raft)
-    )
+    show = Command("cert show", facts.now.membership.nodes[node].raft)
+    return why.advice or Advice("to see the certificate that it presents", show)
 
 
 def _move_back(facts: DoctorInput, known: Address, status: NodeStatus) -> Advice:
@@ -308,9 +305,8 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
     target = facts.now.replication(node)  # if the node is down, a person may be about to use the permission
-    is_forgotten = facts.run is None and (
-        facts.now.is_up(node) or (target is not None and target.revert_armed_ms_left is None)
-    )
+    never_expires = target is not None and target.revert_armed_ms_left is None
+    is_forgotten = facts.run is None and (facts.now.is_up(node) or never_expires)
     return Advice("unless a rejoin is in progress on another machine", revoke.automatic() if is_forgotten else revoke)
 
 
@@ -324,9 +320,8 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
             fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
             if (known := facts.settings.get(status.node_id)) and known.settings.get("raft.enable_elect") is False:
                 evidence = "starts no election, because its node.toml has enable_elect = false"
-                fix = Advice(
-                    "unless that is intended, remove the line, then", Command("rolling-restart", only=status.node_id)
-                )
+                restart = Command("rolling-restart", only=status.node_id)
+                fix = Advice("unless that is intended, remove the line, then", restart)
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
         elif off:
             fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
@@ -411,12 +406,8 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     A command from a node's hint is automatic only if it equals the rebuild that raftctl itself would advise.
     """
     status = facts.now.status(node)
-    if (
-        alarm.code in {"older_copy", "node_reverted"}
-        and status
-        and must_retire(facts.now, status)
-        and has_quorum_without(facts.now, node)
-    ):
+    has_lost_entries = alarm.code in {"older_copy", "node_reverted"}
+    if has_lost_entries and status and must_retire(facts.now, status) and has_quorum_without(facts.now, node):
         return for_older_copy(facts.now, node)
     rebuild = Command("rejoin-node", node)
     # Only the hint for a damaged vote offers a recovery. A person must empty that node's directory first.

@@ -62,9 +62,8 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
             fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
             yield _ending(f"the CA {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
-            renew = Advice(
-                renewing("ca", facts.certificate_folder), to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
-            )
+            deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
+            renew = Advice(renewing("ca", facts.certificate_folder), deliver)
             yield _ending(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
@@ -152,11 +151,8 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, other in plain:
         address = facts.now.membership.nodes[other].raft if other in facts.now.membership.nodes else "RAFT"
         evidence = f"its link to node {other} is in plaintext, although both have certificates"
-        show = Advice(
-            "wait a moment; this usually clears by itself",
-            "if it persists, check the certificate",
-            Command("cert show", address),
-        )
+        wait = "wait a moment; this usually clears by itself"
+        show = Advice(wait, "if it persists, check the certificate", Command("cert show", address))
         yield Diagnosis(Severity.WARN, evidence, show, node=node)
     if not plain:
         evidence = f"every link between nodes uses TLS, but {node_list(allowing, 'still accepts', 'still accept')} plaintext"
@@ -200,9 +196,8 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not lacking and not late:
         earlier = listed(sorted(known.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
-        fix = Advice(
-            "renew the clients' certificates, too", "then", drop, to_deliver(facts, f"{copy} every machine", "tls.ca")
-        )
+        deliver = to_deliver(facts, f"{copy} every machine", "tls.ca")
+        fix = Advice("renew the clients' certificates, too", "then", drop, deliver)
         evidence = f"no node has a certificate from {earlier} any more, but the nodes still trust that CA"
         yield Diagnosis(Severity.INFO, evidence, fix)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -95,12 +96,8 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
         if not known[rule].overridable:
             may = ", ".join(item.rule for item in findings if item.overridable) or "none"
             raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can be overridden: {may}")
-    return [
-        msgspec.structs.replace(item, verdict=Verdict.OVERRIDDEN)
-        if item.verdict.refuses and item.rule in overrides
-        else item
-        for item in findings
-    ]
+    overridden = partial(msgspec.structs.replace, verdict=Verdict.OVERRIDDEN)
+    return [overridden(item) if item.verdict.refuses and item.rule in overrides else item for item in findings]
 
 
 def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:

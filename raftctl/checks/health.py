@@ -114,9 +114,8 @@ def _quorum(observed: Observation) -> Check:
     if observed.has_stalled_leader:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; the leader answers no write")
     if not quorum.reached and quorum.takes_writes:
-        return _check(
-            "quorum", False, f"{measured}; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
-        )
+        measured += f"; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
+        return _check("quorum", False, measured)
     if not quorum.reached and not quorum.is_lost:
         return _check("quorum", False, f"{measured}; {quorum.unknown} not polled in time")
     if doubt := observed.doubt_of_lost_quorum:
@@ -130,12 +129,10 @@ def _members(observed: Observation) -> Check:
     may_fail = tolerates(quorum.tolerance)
     if not quorum.reached and quorum.takes_writes:
         may_fail = "writes work"
+    elif not quorum.reached and quorum.is_lost:
+        may_fail = "too few voters for writes"
     elif not quorum.reached:
-        may_fail = (
-            "too few voters for writes"
-            if quorum.is_lost
-            else "too few voters were polled to know whether writes are possible"
-        )
+        may_fail = "too few voters were polled to know whether writes are possible"
     if observed.doubt_of_lost_quorum:
         may_fail = "too few voters answer to know whether writes are possible"
     who = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in absences.items()]
@@ -172,9 +169,8 @@ def _replication(observed: Observation) -> Check:
     ill = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():
-        if target.state == Flow.UNREACHABLE or (
-            observed.status(node_id) is None and not observed.answers_only_leader(node_id)
-        ):
+        is_silent = observed.status(node_id) is None and not observed.answers_only_leader(node_id)
+        if target.state == Flow.UNREACHABLE or is_silent:
             ill.append(f"node {node_id} unreachable")
         elif observed.absence(node_id) is Absence.STALLED and target.state != Flow.SNAPSHOT:
             ill.append(f"node {node_id} {observed.stall(node_id)}")

@@ -81,9 +81,8 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
     if replication is None:
         return "has an unknown state, because no leader reports on it", False
     contact = replication.last_ack_ms_ago
-    well = (
-        replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == Flow.REPLICATE
-    )
+    is_in_contact = contact is not None and contact <= contact_ms
+    well = replication.lag <= LAG_MAX and is_in_contact and replication.state == Flow.REPLICATE
     heard = "no contact yet" if contact is None else f"last contact {human_ms(contact)} ago"
     return f"is {replication.condition}, {heard}", well
 
@@ -169,9 +168,8 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False) 
     hint = Advice(f"free {human_bytes(needed - free)} on node {target}, or enlarge its disk" if free < needed else "")
     if free < needed and old and not discards:
         first = f"free only {human_bytes(needed - free - old)}, and " if free + old < needed else ""
-        hint = Advice(
-            hint, f"or {first}give up any old data of the node", Command("rejoin-node", target, discard_old_data=True)
-        )
+        discard = Command("rejoin-node", target, discard_old_data=True)
+        hint = Advice(hint, f"or {first}give up any old data of the node", discard)
     measured = f"{human_bytes(free)} free{' without the old data' if discards and old else ''}"
     return finding("space", free >= needed, measured, required, hint=hint, overridable=True)
 
@@ -191,18 +189,14 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
     replication = observed.replication(target)
     if replication is not None and replication.revert_armed:
         found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
-        hint = hint or Advice(
-            "unless another rejoin is in progress", Command("trigger allow-next-revert", to=target, no_allow=True)
-        )
+        revoke = Command("trigger allow-next-revert", to=target, no_allow=True)
+        hint = hint or Advice("unless another rejoin is in progress", revoke)
     status = observed.status(target)
     is_fenced = status is not None and must_retire(observed, status)
     if status is not None and status.recovering is not None and not status.cannot_start and not (retires and is_fenced):
         found.append(f"node {target} is recovering up to {status.recovering.until}")
-        wait = Advice(
-            "to wait for the node to recover by itself",
-            Command("health", wait=True),
-            "to start over, add --override no-lock",
-        )
+        start_over = "to start over, add --override no-lock"
+        wait = Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over)
         hint = hint or (for_older_copy(observed, target) if is_fenced else wait)
     threshold = "no other run is in progress on this cluster"
     return finding("no-lock", not found, ", ".join(found) or "no run is in progress", threshold, hint=hint, overridable=True)
@@ -236,11 +230,8 @@ def other_voters(observed: Observation, target: int) -> list[int]:
 
 def voters_up_without(observed: Observation, target: int) -> str:
     count = len(observed.membership.voters)
-    absent = [
-        f"node {node_id} {observed.absences[node_id]}"
-        for node_id in other_voters(observed, target)
-        if not observed.is_up(node_id)
-    ]
+    down = [node_id for node_id in other_voters(observed, target) if not observed.is_up(node_id)]
+    absent = [f"node {node_id} {observed.absences[node_id]}" for node_id in down]
     up = len(observed.up_without(target))
     text = f"{up} of {count} voters {by_count(up, 'is', 'are')} up without node {target}"
     return text + (f" ({listed(absent)})" if absent else "")

@@ -243,9 +243,8 @@ def read_report(data: bytes, name: str) -> Report:
     try:
         return msgspec.json.decode(data, type=Report)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise usage(
-            f"{name} is not a report of `raft-engine inspect`, or the node's identity file is lost: {error}", TO_REPORT
-        ) from error
+        message = f"{name} is not a report of `raft-engine inspect`, or the node's identity file is lost: {error}"
+        raise usage(message, TO_REPORT) from error
 
 
 def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
@@ -266,6 +265,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
     covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last and chosen.has_state]
     whole = {report.node_id: report.identity.incarnation for report in covered}
+    forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,
         cluster_id=chosen.identity.cluster_id,
@@ -276,11 +276,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         committed=committed,
         level_until=max(contacts, default=None),
         loses_nothing=all(_holds_one_of_each_quorum(config, whole) for config in configuration.configs),
-        forks={
-            report.node_id: fork
-            for report in reports
-            if report is not chosen and (fork := _fork(report, chosen)) is not None
-        },
+        forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
 
@@ -291,16 +287,12 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
     for report in reports:
         node = report.node_id
         if node in seen:
-            raise usage(
-                f"{seen[node].path} and {report.path} are both reports of node {node}",
-                "pass one report for each node, made from its newest data",
-            )
+            hint = "pass one report for each node, made from its newest data"
+            raise usage(f"{seen[node].path} and {report.path} are both reports of node {node}", hint)
         seen[node] = report
         if node in lost:
-            raise usage(
-                f"node {node} has a report, but is also named in --lost",
-                "if its data still exists, leave out --lost; otherwise leave out its report",
-            )
+            hint = "if its data still exists, leave out --lost; otherwise leave out its report"
+            raise usage(f"node {node} has a report, but is also named in --lost", hint)
     clusters = {(report.identity.cluster, report.identity.cluster_id): report.path for report in reports}
     if len(clusters) > 1:
         text = "; ".join(f"{path}: {name} ({cluster_id[:8]})" for (name, cluster_id), path in clusters.items())
@@ -437,16 +429,12 @@ def not_identified(rule: str, required: str, signs: SignsOfLife) -> Finding:
     gives no status.
     """
     first = next(iter(signs.unidentified.values()))
-    return unknown(
-        rule,
-        printable(f"something listens at {listed(signs.unidentified)}, but returns no status: {first}"),
-        required,
-        hint=Advice(
-            "repeat this command with the cluster's token and certificates (--context, or --token-file and --cacert)",
-            f"if you are sure that no node of the cluster listens there, add --override {rule}",
-        ),
-        overridable=True,
+    why = printable(f"something listens at {listed(signs.unidentified)}, but returns no status: {first}")
+    hint = Advice(
+        "repeat this command with the cluster's token and certificates (--context, or --token-file and --cacert)",
+        f"if you are sure that no node of the cluster listens there, add --override {rule}",
     )
+    return unknown(rule, why, required, hint=hint, overridable=True)
 
 
 def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
@@ -462,9 +450,8 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
             danger = (
                 f"a second recovery makes two clusters that both accept writes; if you intend that, add --override {rule}"
             )
-            hint = Advice(
-                "to continue with the newer cluster, pass its plan", Command("recover finish", Placeholder("PLAN")), danger
-            )
+            finish = Command("recover finish", Placeholder("PLAN"))
+            hint = Advice("to continue with the newer cluster, pass its plan", finish, danger)
             measured = printable(f"{url} is node {status.node_id} of the newer cluster {status.cluster_id[:8]}")
             return finding(rule, False, measured, required, hint=hint, overridable=True)
     return finding(rule, True, "no newer cluster was found", required, overridable=True)

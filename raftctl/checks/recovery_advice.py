@@ -169,13 +169,11 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
     """Return advice for a node that runs with an empty data directory."""
     if (status := observed.status(node)) is not None and status.data_elsewhere is not None:
         back = f"correct data_dir, the link or the mount, and restart node {node}"
-        return _or_readmit(
-            observed,
-            node,
-            back,
+        emptied = (
             "only if that data is of no use, add .lost to the name of its directory "
-            "(or take its volume out of fstab), and restart the node",
+            "(or take its volume out of fstab), and restart the node"
         )
+        return _or_readmit(observed, node, back, emptied)
     if has_quorum_without(observed, node):
         return Advice(to_readmit(observed.membership, node).automatic())
     back = f"restore the data directory of node {node} as it was when the node stopped, and restart its process"
@@ -208,9 +206,8 @@ def no_leader(observed: Observation) -> tuple[str, Hint]:
     if doubt := observed.doubt_of_lost_leader:
         return f"none of the reachable nodes is the leader; {doubt}", Advice(FOR_SILENT_LEADER, see("doctor"))
     if observed.is_etcd:
-        return "there is no leader", Advice(
-            "etcd members elect a leader by themselves", "if they do not, check their logs and network links"
-        )
+        hint = Advice("etcd members elect a leader by themselves", "if they do not, check their logs and network links")
+        return "there is no leader", hint
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])
@@ -226,20 +223,16 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     Args:
         without: A voter that is not expected to come back.
     """
-    down = [
-        node
-        for node in observed.membership.voters
-        if node != without and observed.absence(node) not in {None, Absence.UNKNOWN}
-    ]
+    others = [node for node in observed.membership.voters if node != without]
+    down = [node for node in others if observed.absence(node) not in {None, Absence.UNKNOWN}]
     silent = [node for node in down if observed.status(node) is None]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"
     if observed.doubt_of_lost_quorum or (silent and all(map(observed.answers_only_leader, silent))):
         start = f"if the nodes are down, start {node_list(silent)} with {had}" if silent else ""
         return Advice(_CHECK_ENDPOINTS, start, _LOOK_AGAIN if observed.is_etcd else "")
     if observed.is_etcd:
-        return Advice(
-            f"start {node_list(silent)} with the old data directory", "if a majority is destroyed", TO_RESTORE_ETCD
-        )
+        start = f"start {node_list(silent)} with the old data directory"
+        return Advice(start, "if a majority is destroyed", TO_RESTORE_ETCD)
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
     answering = [status for status in observed.statuses if status.node_id in ill]

@@ -130,9 +130,8 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
         if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
             return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
         stop += f", and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
-        return msgspec.structs.replace(
-            result, verdict=Verdict.FAIL, measured=stop, hint=Advice(Command("drain", up[0], undo=True))
-        )
+        undrain = Advice(Command("drain", up[0], undo=True))
+        return msgspec.structs.replace(result, verdict=Verdict.FAIL, measured=stop, hint=undrain)
     return result
 
 

@@ -85,14 +85,10 @@ def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: 
         if not status.cluster_id and status.free_bytes is not None
         if status.free_bytes < size_bytes * (2 if node == first else 1)
     ]
-    return finding(
-        "space",
-        not short,
-        "; ".join(short) or "every node has enough free space",
-        f"{human_bytes(size_bytes)} free on each empty node, and twice that on node {first}",
-        hint="free space on that disk, then repeat this command",
-        overridable=True,
-    )
+    measured = "; ".join(short) or "every node has enough free space"
+    required = f"{human_bytes(size_bytes)} free on each empty node, and twice that on node {first}"
+    hint = "free space on that disk, then repeat this command"
+    return finding("space", not short, measured, required, hint=hint, overridable=True)
 
 
 def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
@@ -112,11 +108,8 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
             readmit = to_readmit(status.membership, node).with_options(c=context, e=url)
             hint = Advice("the running cluster has the newest data", "to let the empty node rejoin that cluster", readmit)
             if status.leader is None:
-                hint = Advice(
-                    "that cluster has the newest data, so start its other nodes",
-                    "if they are destroyed",
-                    Command("recover plan", REPORT),
-                )
+                start = "that cluster has the newest data, so start its other nodes"
+                hint = Advice(start, "if they are destroyed", Command("recover plan", REPORT))
             measured = f"cluster {status.cluster_id[:8]} still runs on node {status.node_id}, and has member {node} at {address.raft}"
             return finding(rule, False, printable(measured), required, hint=hint)
     if signs.unidentified:

@@ -114,10 +114,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
             new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node empty on a new machine"
             fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
-            give_up = Advice(
-                "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode())
-            )
-            fix = Advice(fix, give_up)
+            unlock = Command("kv delete", LOCK_KEY.decode())
+            fix = Advice(fix, Advice("if that is refused or no longer wanted, abandon the run", unlock))
         finding = Diagnosis(severity, evidence, fix, rule=_RULE)
     return [finding, *others]
 

@@ -70,9 +70,8 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     if replication is not None and reached.verdict is Verdict.OK:
         behind = observed.why_behind(to, LAG_MAX)
         measured = behind or f"node {to} is {replication.condition}"
-        findings.append(
-            finding("target-caught-up", not behind, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
-        )
+        required = f"at most {LAG_MAX} entries behind, and receiving entries"
+        findings.append(finding("target-caught-up", not behind, measured, required))
     if (status := observed.status(to)) is not None and status.is_damaged:
         measured = f"node {to} has {status.data_fault} data, so it will hand over to an intact voter; no node can be rebuilt while it leads"
         findings.append(warning("target-whole", measured, "intact data"))
@@ -89,14 +88,11 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     cut_off = replication is not None and replication.state == Flow.UNREACHABLE
     why_not = _why_not_up(observed, to)
     up = observed.up_without(to)
-    return finding(
-        "target-reachable",
-        why_not is None,
-        why_not or f"node {to} answers",
-        f"node {to} answers, its engine is running, and the leader reaches it",
-        hint=Advice(see("doctor"), f"voters that are up: {listed(up)}"),
-        overridable=observed.status(to) is None and not cut_off,
-    )
+    required = f"node {to} answers, its engine is running, and the leader reaches it"
+    hint = Advice(see("doctor"), f"voters that are up: {listed(up)}")
+    may_be_up = observed.status(to) is None and not cut_off
+    measured = why_not or f"node {to} answers"
+    return finding("target-reachable", why_not is None, measured, required, hint=hint, overridable=may_be_up)
 
 
 def _why_not_up(observed: Observation, node_id: int) -> str | None:
@@ -197,9 +193,8 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
     findings.append(finding("target-member", to in members, are("member", members), f"node {to} is a member"))
     if observed.leader is not None:
         leads = observed.leader.node_id == to
-        findings.append(
-            finding("target-not-leader", not leads, f"node {observed.leader.node_id} leads", f"node {to} does not lead")
-        )
+        measured = f"node {observed.leader.node_id} leads"
+        findings.append(finding("target-not-leader", not leads, measured, f"node {to} does not lead"))
     if allow and observed.is_up(to) and not observed.leads(to):
         measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
         findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
@@ -213,14 +208,8 @@ def _few_reverts(observed: Observation, to: int) -> Finding:
     """Check that a further permission leaves a quorum of voters that have none. A first permission always passes."""
     voters = observed.membership.voters
     others = [node for node in voters if node != to and (one := observed.replication(node)) and one.revert_armed]
-    return finding(
-        "few-reverts",
-        not others or to not in voters or len(voters) - len(others) - 1 >= majority(len(voters)),
-        f"other voters that may rejoin with less data: {listed(others) if others else 'none'}",
-        "a quorum of voters without this permission",
-        hint=Advice(
-            "wait until they are back, or revoke their permission",
-            *(Command("trigger allow-next-revert", to=node, no_allow=True) for node in others),
-        ),
-        overridable=True,
-    )
+    holds = not others or to not in voters or len(voters) - len(others) - 1 >= majority(len(voters))
+    measured = f"other voters that may rejoin with less data: {listed(others) if others else 'none'}"
+    revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others]
+    hint = Advice("wait until they are back, or revoke their permission", *revoke)
+    return finding("few-reverts", holds, measured, "a quorum of voters without this permission", hint=hint, overridable=True)

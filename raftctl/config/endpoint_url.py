@@ -42,9 +42,8 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
         hint = "write http://HOST:PORT, and add the path if the service serves the API under one"
         if text.isdecimal():
             hint = f"a port needs its host: http://127.0.0.1:{text}"
-        raise CtlError(
-            "usage" if where.startswith("--") else "config", f"{where}: {text!r} is not the URL of an endpoint", hint=hint
-        )
+        code = "usage" if where.startswith("--") else "config"
+        raise CtlError(code, f"{where}: {text!r} is not the URL of an endpoint", hint=hint)
     return _ROUTE.sub("", whole).rstrip("/")
 
 

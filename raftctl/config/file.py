@@ -160,9 +160,8 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
         raise CtlError("config", f"{where}: a node is named by its id, a positive integer")
     node = _converted(written, NodeEntry, f"{where}.")
     if node.driver not in {*DRIVERS, "kubeadm"}:
-        raise CtlError(
-            "config", f"{where}.driver is {node.driver!r}", hint=f"use one of {', '.join(DRIVERS)}; on etcd also kubeadm"
-        )
+        hint = f"use one of {', '.join(DRIVERS)}; on etcd also kubeadm"
+        raise CtlError("config", f"{where}.driver is {node.driver!r}", hint=hint)
     return int(node_id), node
 
 

@@ -182,16 +182,13 @@ class Settings:
     def endpoints(self) -> tuple[str, ...]:
         chosen, where = self._chosen_endpoints()
         if not chosen:
-            raise CtlError(
-                "config",
-                "no cluster was chosen: there is no current context and no endpoint",
-                hint=Advice(
-                    *("to add your cluster", Command("context add", NAME, endpoint=URL)),
-                    *("if you have an access file from its admin", Command("context import", FILE)),
-                    *("to set up a new cluster", Command("cluster new", NAME, HOST)),
-                    *("to start a local cluster", Command("dev up")),
-                ),
+            hint = Advice(
+                *("to add your cluster", Command("context add", NAME, endpoint=URL)),
+                *("if you have an access file from its admin", Command("context import", FILE)),
+                *("to set up a new cluster", Command("cluster new", NAME, HOST)),
+                *("to start a local cluster", Command("dev up")),
             )
+            raise CtlError("config", "no cluster was chosen: there is no current context and no endpoint", hint=hint)
         scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
         urls = [endpoint_url(self._with_port(url), where, scheme) for url in chosen]
         return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)

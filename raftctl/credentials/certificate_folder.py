@@ -151,9 +151,8 @@ class CertificateFolder:
         late = [stem for stem in late if not self.is_revoked(stem)]
         if late:
             message = f"{listed(late)}: still signed by an earlier CA"
-            raise CtlError(
-                "refused", message, unchanged=True, hint=Advice("renew first", self.command(Command("cert renew", *late)))
-            )
+            hint = Advice("renew first", self.command(Command("cert renew", *late)))
+            raise CtlError("refused", message, unchanged=True, hint=hint)
         if earlier:
             self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
         return earlier

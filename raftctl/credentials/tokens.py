@@ -82,9 +82,8 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
             lines.append((text, parse_line(text)))  # noqa: PERF401 (the error needs the count)
     except (OSError, UnreadableTextError) as error:
         message = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
-        raise CtlError(
-            "config", message, hint="run the command in the directory that contains certs/, or pass --dir"
-        ) from error
+        hint = "run the command in the directory that contains certs/, or pass --dir"
+        raise CtlError("config", message, hint=hint) from error
     except ValueError as error:
         raise CtlError("config", f"{path} line {len(lines) + 1}: {error}", hint="correct or delete that line") from None
     return lines
@@ -98,8 +97,7 @@ def new_token(role: str, name: str) -> Token:
     """
     check_role(role)
     if _NAME.fullmatch(name) is None:
-        raise usage(
-            f"the name {name!r} is not allowed in the tokens file", "use letters, digits and . _ @ -, without spaces"
-        )
+        hint = "use letters, digits and . _ @ -, without spaces"
+        raise usage(f"the name {name!r} is not allowed in the tokens file", hint)
     secret = secrets.token_urlsafe(_BYTES)
     return Token(secret, TokenLine(role, owner_name(name), digest_of(secret)))

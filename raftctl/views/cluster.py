@@ -159,10 +159,8 @@ def nodes_table(observed: Observation, *, wide: bool) -> Table:
     titles = ["NODE", "ROLE", "STATE", "MANAGEMENT", "RAFT", "VERSION"] + (["INCARNATION", "CLUSTER ID"] if wide else [])
     spare = {} if wide else {"RAFT": 2, "VERSION": 1}
     first, *others = [Column(title, right=title == "NODE", spare=spare.get(title, 0)) for title in titles]
-    return Table(
-        [first, *_name_column(observed), *others],
-        [_node_row(observed, node, wide=wide) for node in observed.nodes],
-    )
+    rows = [_node_row(observed, node, wide=wide) for node in observed.nodes]
+    return Table([first, *_name_column(observed), *others], rows)
 
 
 def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
@@ -190,11 +188,10 @@ def condition(observed: Observation) -> str:
     """Return the leader and the failure tolerance of the cluster, in one line."""
     quorum = observed.quorum
     leader = observed.leader
-    who = (
-        f"node {leader.node_id} leads term {leader.term}"
-        if leader is not None
-        else observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
-    )
+    if leader is None:
+        who = observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
+    else:
+        who = f"node {leader.node_id} leads term {leader.term}"
     if not quorum.voters:
         return f"{who}, not initialised"
     up = f"{quorum.reachable} of {quorum.voters} voters up"
@@ -290,10 +287,8 @@ def node_names(observed: Observation) -> list[int]:
 
 
 def health_table(health: Health) -> Table:
-    return Table(
-        [Column("CHECK"), Column("RESULT"), Column("MEASURED")],
-        [[check.name, _result(check), check.measured] for check in health.checks],
-    )
+    rows: list[list[Cell | str]] = [[check.name, _result(check), check.measured] for check in health.checks]
+    return Table([Column("CHECK"), Column("RESULT"), Column("MEASURED")], rows)
 
 
 def _result(check: Check) -> Cell:

@@ -88,11 +88,9 @@ def explained(explanation: Explanation) -> list[Part]:
         view.append(Labelled("undo: ", explanation.undo))
     if explanation.rules:
         view += ["", rules_table(explanation.rules)]
-    view.append("")
-    view.append(
-        Cell("This would be refused.", Tone.BAD) if explanation.refused else Cell("No check would refuse this.", Tone.GOOD)
-    )
-    return view
+    if explanation.refused:
+        return [*view, "", Cell("This would be refused.", Tone.BAD)]
+    return [*view, "", Cell("No check would refuse this.", Tone.GOOD)]
 
 
 def _quorum_table(cases: Sequence[Case]) -> Table:

@@ -21,10 +21,8 @@ def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table |
 
 def rules_table(findings: Sequence[Finding]) -> Table:
     tones = {Verdict.OK: Tone.GOOD, Verdict.FAIL: Tone.BAD}
-    return Table(
-        [Column("RULE"), Column("VERDICT"), Column("MEASURED"), Column("NEEDS")],
-        [
-            [item.rule, Cell(item.verdict.value, tones.get(item.verdict, Tone.WARN)), item.measured, item.threshold]
-            for item in findings
-        ],
-    )
+    rows: list[list[Cell | str]] = [
+        [item.rule, Cell(item.verdict.value, tones.get(item.verdict, Tone.WARN)), item.measured, item.threshold]
+        for item in findings
+    ]
+    return Table([Column("RULE"), Column("VERDICT"), Column("MEASURED"), Column("NEEDS")], rows)

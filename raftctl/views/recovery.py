@@ -111,11 +111,8 @@ def _missing(choice: Choice) -> list[str]:
             f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
-    since = (
-        f"after {choice.level_until}"
-        if choice.level_until is not None
-        else "at any time (this node has no record of contact with its leader)"
-    )
+    unknown = "at any time (this node has no record of contact with its leader)"
+    since = f"after {choice.level_until}" if choice.level_until is not None else unknown
     return [
         f"At risk   writes that only {node_list(gone)} stored {since}",
         f"          any write with a revision above {choice.chosen.last.index} is lost",

@@ -74,9 +74,8 @@ async def digest(call: Call) -> Reply:
             raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request with a longer wait")
         marked = store.digest_at(index)
         if marked is None:
-            raise _no_digest(
-                index, "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
-            )
+            why = "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
+            raise _no_digest(index, why)
         asked = marked
     # Do not await the digest itself: other requests share it, and a cancelled request would cancel
     # it.
@@ -85,14 +84,12 @@ async def digest(call: Call) -> Reply:
     if not value.done():
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
     if value.cancelled():
-        raise _no_digest(
-            asked.log_id.index, "newer requests replaced this digest before it was computed, or the engine was stopped"
-        )
+        why = "newer requests replaced this digest before it was computed, or the engine was stopped"
+        raise _no_digest(asked.log_id.index, why)
     if "at" not in call.query:
         store.report_as_mark(asked)  # an idle cluster gets no mark, and its nodes must learn of a difference too
-    return json_reply(
-        schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
-    )
+    reply = schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
+    return json_reply(reply)
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

@@ -17,6 +17,7 @@ import msgspec
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import settle
 from raft_engine.common.threads import in_thread
 from raft_engine.kv.commands import (
     KEY_BYTES_MAX,
@@ -131,9 +132,8 @@ class KeyValueRoutes:
         state.route = path
         role = ROLE_OF.get(("GET" if method == "HEAD" else method, path))
         if role is None:
-            raise ProblemError(
-                "method_not_allowed", f"{method} is not a method of {path}", headers=((b"allow", ALLOWED[path]),)
-            )
+            detail = f"{method} is not a method of {path}"
+            raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[path]),))
         if role is Role.WRITE and is_operators(unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")):
             role = Role.OPERATE
         caller = self._context.admit(scope, role)
@@ -165,15 +165,11 @@ class KeyValueRoutes:
         wanted = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if fields.content_range is not None:  # RFC 9110 14.5
-            raise malformed(
-                "a value is always written as a whole, but Content-Range requests a part",
-                "send the whole value, without Content-Range",
-            )
+            detail = "a value is always written as a whole, but Content-Range requests a part"
+            raise malformed(detail, "send the whole value, without Content-Range")
         if media_type(fields).startswith(b"multipart/"):  # what `curl -F` sends
-            raise malformed(
-                "the body is a multipart form, which would be stored whole as the value",
-                "send the value itself: curl -T FILE, without -F",
-            )
+            detail = "the body is a multipart form, which would be stored whole as the value"
+            raise malformed(detail, "send the value itself: curl -T FILE, without -F")
         value = await read_body(receive, fields, VALUE_BYTES_MAX)
         self._context.check_expectation(options.expect)
         outcome = await self._write_if(
@@ -282,11 +278,8 @@ class KeyValueRoutes:
         revision = None if found is None else found[1]
         while now() < deadline:
             is_allowed = wanted.allow(revision)
-            data = (
-                encode(Condition(revision=revision, absent=revision is None))
-                if is_allowed
-                else encode_operations([Check(key, revision)])
-            )
+            unchanged = Condition(revision=revision, absent=revision is None)
+            data = encode(unchanged) if is_allowed else encode_operations([Check(key, revision)])
             outcome = await self._write(data, deadline - now())
             if isinstance(outcome.result, ConditionFailed):
                 revision = outcome.result.revision
@@ -372,10 +365,7 @@ async def _answered(
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Outcome | None] = loop.create_future()
 
-    def done(outcome: Outcome | None) -> None:
-        if not answer.done():
-            answer.set_result(outcome)
-
+    done = partial(settle, answer)
     ticket = submit(done)
     timer = loop.call_later(timeout_s, done, None)
     try:

@@ -51,11 +51,9 @@ def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
 
 
 def write_timed_out(timeout_s: float) -> ProblemError:
-    return ProblemError(
-        RefusalCode.OUTCOME_UNKNOWN.value,
-        f"not committed within {timeout_s:g} s; the write may still take effect",
-        hint=Hint("read the key, or repeat with the same Idempotency-Key", IF_IT_LASTS),
-    )
+    detail = f"not committed within {timeout_s:g} s; the write may still take effect"
+    hint = Hint("read the key, or repeat with the same Idempotency-Key", IF_IT_LASTS)
+    return ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint=hint)
 
 
 def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -> Reply:
@@ -87,10 +85,8 @@ def check_has_data(node: NodeControl) -> None:
     """
     metrics = metrics_of(node)
     if metrics.recovery is not None:
-        refusal = Refusal(
-            RefusalCode.RECOVERING, f"the node is recovering until its log holds entry {metrics.recovery.until.index}"
-        )
-        raise unreadable(refusal)
+        detail = f"the node is recovering until its log holds entry {metrics.recovery.until.index}"
+        raise unreadable(Refusal(RefusalCode.RECOVERING, detail))
     if metrics.out_of_service:
         raise unreadable(Refusal(RefusalCode.RECOVERING, metrics.out_of_service, hint="ask another node"))
     if node.member.bootstrap_state is not BootstrapState.STARTED:

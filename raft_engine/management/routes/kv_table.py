@@ -19,6 +19,7 @@ LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64"
 DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout")
 
 
+_CONDITIONS: Final = ("If-Match", "If-None-Match")
 _WRITE_CODES: Final = (
     "not_leader",
     "no_leader",
@@ -43,7 +44,7 @@ KV_ENDPOINTS: Final = (
         path=ITEM,
         summary="Write a value. The reply follows when it is durable on a quorum and applied here.",
         request=OCTETS,
-        headers=("If-Match", "If-None-Match"),
+        headers=_CONDITIONS,
     ),
     Description(
         method="GET",
@@ -51,16 +52,11 @@ KV_ENDPOINTS: Final = (
         role=Role.READ,
         summary="Read a value; its revision is the ETag.",
         query=READ_QUERY,
-        headers=("If-Match", "If-None-Match"),
+        headers=_CONDITIONS,
         replies={200: OCTETS, 304: ""},
         codes=("key_not_found", "precondition_failed", *_READ_CODES),
     ),
-    _write(
-        method="DELETE",
-        path=ITEM,
-        summary="Delete a key, whether it exists or not.",
-        headers=("If-Match", "If-None-Match"),
-    ),
+    _write(method="DELETE", path=ITEM, summary="Delete a key, whether it exists or not.", headers=_CONDITIONS),
     Description(
         method="GET",
         path=COLLECTION,

@@ -117,11 +117,8 @@ async def set_address(call: Call, body: schema.AddressRequest) -> Reply:
     node_id = NodeId(body.id)
     check_address(str(node_id), body.raft, body.management)
     address = call.context.node.tls.secured(NodeAddress(body.raft, body.management))
-    outcome = await call.context.raft().change_membership(
-        set_addresses={node_id: address},
-        wait_s=call.wait_s,
-        expect=call.expect,
-    )
+    raft = call.context.raft()
+    outcome = await raft.change_membership(set_addresses={node_id: address}, wait_s=call.wait_s, expect=call.expect)
     return acted(call, "set_address", {"id": node_id, "raft": body.raft, "management": address.management}, outcome)
 
 

@@ -190,9 +190,8 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
             f"{expected.incarnation[:8]}; this is boot {present.boot_count}, engine start {present.engine_starts} of "
             f"{present.incarnation[:8]}: the engine has run since it was stopped"
         )
-        raise ProblemError(
-            RefusalCode.PRECONDITION_FAILED.value, detail, hint="stop it again, and wipe it after a new barrier"
-        )
+        hint = "stop it again, and wipe it after a new barrier"
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, hint=hint)
 
 
 @routes.add(

@@ -6,7 +6,6 @@ Source: OpenAPI 3.1; RFC 9457.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from functools import cache
 from typing import Any, Final
 
@@ -157,14 +156,10 @@ def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict
 
 def _problems(row: Description, reference: dict[str, Any]) -> dict[str, Any]:
     """Return one response per status, with its possible codes."""
-    codes: Iterable[str] = (
-        *row.codes,
-        *_ANY_REQUEST,
-        *(_ANY_BODY if row.request else ()),
-        *(_ANY_MUTATION if _takes_key(row) else ()),
-    )
+    of_body = _ANY_BODY if row.request else ()
+    of_key = _ANY_MUTATION if _takes_key(row) else ()
     by_status: dict[int, list[str]] = {}
-    for code in codes:
+    for code in (*row.codes, *_ANY_REQUEST, *of_body, *of_key):
         by_status.setdefault(PROBLEMS[code].status, []).append(code)
     if row.mutates:
         by_status.setdefault(307, []).append("not_leader")

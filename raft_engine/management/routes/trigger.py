@@ -61,9 +61,8 @@ async def snapshot(call: Call) -> Reply:
     codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
-    outcome = await call.context.raft().trigger.purge_log(
-        LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect
-    )
+    trigger = call.context.raft().trigger
+    outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)
     requested: dict[str, object] = {"upto": body.upto, "strict": True} if body.strict else {"upto": body.upto}
     return acted(call, "purge_log", requested, outcome)
 
@@ -97,9 +96,8 @@ async def transfer_leader(call: Call, body: schema.TransferLeaderRequest) -> Rep
     codes=("node_not_found", "is_leader", *LEADER_ONLY),
 )
 async def allow_next_revert(call: Call, body: schema.AllowNextRevertRequest) -> Reply:
-    outcome = await call.context.raft().trigger.allow_next_revert(
-        NodeId(body.to), body.allow, body.ttl_ms / 1000, expect=call.expect
-    )
+    trigger = call.context.raft().trigger
+    outcome = await trigger.allow_next_revert(NodeId(body.to), body.allow, body.ttl_ms / 1000, expect=call.expect)
     requested: dict[str, object] = {"to": body.to, "allow": body.allow, "ttl_ms": body.ttl_ms}
     return acted(call, "allow_next_revert", requested, outcome)
 

@@ -110,12 +110,9 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             rebuild = Advice("if that directory is lost", Command("rejoin-node", node.node_id))
             rebuild = Advice(rebuild, "if its machine is gone", Command("member remove", node.node_id))
             start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
-            yield Diagnosis(
-                Severity.WARN if node.is_unknown else Severity.BAD,
-                node.error.detail,
-                start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint,
-                node=node.node_id,
-            )
+            severity = Severity.WARN if node.is_unknown else Severity.BAD
+            fix = start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint
+            yield Diagnosis(severity, node.error.detail, fix, node=node.node_id)
 
 
 def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -26,9 +26,8 @@ def is_in_doubt(observed: Observation) -> bool:
 
 def is_worth_hashing(observed: Observation) -> bool:
     """Return whether the data is in doubt, or so small that comparing it costs little."""
-    return is_in_doubt(observed) or all(
-        one.etcd.in_use_bytes <= _HASHED_BYTES_MAX for one in observed.of_members if one.etcd
-    )
+    are_small = all(one.etcd.in_use_bytes <= _HASHED_BYTES_MAX for one in observed.of_members if one.etcd)
+    return is_in_doubt(observed) or are_small
 
 
 def agreeing(observed: Observation, hashes: Mapping[int, str]) -> list[int]:

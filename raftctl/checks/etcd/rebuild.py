@@ -29,17 +29,12 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
     # No alarm refuses: the hashes decide on corruption, and a full database cannot be compacted until that is fixed.
+    caught_up = f"the other members are at most {LAG_MAX} entries behind"
     return [
         has_leader(observed),
         *removal_rules(observed, target),
         *addition_rules(observed, target),
-        finding(
-            "others-healthy",
-            not behind,
-            f"lagging members: {listed(behind)}",
-            f"the other members are at most {LAG_MAX} entries behind",
-            hint=see("doctor"),
-        ),
+        finding("others-healthy", not behind, f"lagging members: {listed(behind)}", caught_up, hint=see("doctor")),
         data_agrees(digests, "the other members have the same data"),
         no_lock(observed, target, lock_holder),
     ]
@@ -91,8 +86,7 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
     hint = Command("verify digest")
     if len(hashes) > 1 or (hashes and not missing):
         measured = "equal hashes" if len(hashes) == 1 else f"{len(hashes)} different hashes"
-        return finding(
-            "data-agrees", len(hashes) == 1, measured, threshold, hint=Advice(hint, IF_ALL_CORRUPT), overridable=overridable
-        )
+        advice = Advice(hint, IF_ALL_CORRUPT)
+        return finding("data-agrees", len(hashes) == 1, measured, threshold, hint=advice, overridable=overridable)
     why = f"no hash was received from {listed(missing) if missing else 'any member'}"
     return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

@@ -119,9 +119,7 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hin
     wanted = "etcdutl has the members' minor version, or 3.5 for members of 3.4"
     # A restore must be possible even if no member answers.
     verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
-    fit = Finding(
-        rule="etcdutl-fits", verdict=verdict, measured=measured, threshold=wanted, hint=Advice(hint), overridable=True
-    )
+    fit = Finding("etcdutl-fits", verdict, measured, wanted, hint=Advice(hint), overridable=True)
     ability = "can raise the revision" if bumps else f"cannot raise the revision, so {goes_back}"
     measured, wanted = f"etcdutl {version} {ability}", "etcdutl has --bump-revision"
     instead = Advice(hint, "or restart every client afterwards, and add --override revision-bumped")

@@ -21,11 +21,5 @@ def went_back(observed: Observation) -> str:
 def revision_kept(observed: Observation) -> Finding:
     """Return the rule for a step that trusts the data of the members that answer."""
     holds, wanted = not observed.went_back_from, "the revision is not below the highest one seen"
-    return finding(
-        "revision-kept",
-        holds,
-        "the revision has not gone back" if holds else went_back(observed),
-        wanted,
-        hint=see("doctor"),
-        overridable=True,
-    )
+    measured = "the revision has not gone back" if holds else went_back(observed)
+    return finding("revision-kept", holds, measured, wanted, hint=see("doctor"), overridable=True)
