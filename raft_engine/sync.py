@@ -130,7 +130,7 @@ def connect(
         kind: The class that the members run, or one of its base classes, such as `Shared`.
         endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
             They are tried in this order. Later calls go to the leader if it is among them, except
-            for your own queries, because a slow query would hold up the leader.
+            for your own queries, renewals of locks and claims, and long waits.
         token: A token with the role `write`. The role `read` is enough for queries.
         token_file: A file with such a token. All files are read at the first call, and again after
             a failure if they have changed.

@@ -110,7 +110,7 @@ LIMITS: Final = {
     ],
     "The library": [
         ("log entry of a custom state machine", size(entry.DATA_BYTES_MAX), "The write is refused."),
-        ("call or watched value through `connect`", size(reply.CALL_BYTES_MAX), "The call raises `Rejected`."),
+        ("call through `connect`", size(reply.CALL_BYTES_MAX), "The call raises `Rejected`."),
         (
             "requests that one event loop sends at a time through `connect`",
             str(endpoints.CALLS_MAX),

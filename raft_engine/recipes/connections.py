@@ -49,6 +49,8 @@ class NotSentError(NoResponseError):
 
 def is_readable(descriptor: int) -> bool:
     """Return whether a socket has input. On an idle connection, that means that the server has closed it."""
+    if not hasattr(select, "poll"):  # eventlet removes it
+        return bool(select.select([descriptor], [], [], 0)[0])
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
     return bool(poll.poll(0))
@@ -119,6 +121,7 @@ class _Connection(http.client.HTTPConnection):
     """A connection that sends the head and the body together, so that the server wakes up once."""
 
     kept_until = 0.0
+    _tls: ssl.SSLContext | None
 
     def __init__(self, url: str, tls: ssl.SSLContext, connect_s: float) -> None:
         parts = urlsplit(url)

@@ -49,6 +49,10 @@ CALLS_MAX: Final = 16
 CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
 """How long to wait for a member's reply after the member's own time limit has passed."""
+LEADER_WATCH_S: Final = 0.5
+"""The longest poll that is moved to the leader. A longer wait goes on at the client's own member, which
+ends the poll as soon as a frozen leader is replaced. That also keeps idle waiters spread over the members.
+"""
 PLAIN_S: Final = 1.0
 """After a member has refused the exact form of a call, that member gets only the plain form for
 this long.
@@ -209,6 +213,8 @@ class Endpoints:
         self._style = style
         self._at = 0
         self._leader = LeaderSearch(urls)
+        self._is_idle = False
+        """Whether the last long poll ended without a change."""
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._link: _Link | None = None
@@ -253,7 +259,7 @@ class Endpoints:
             stay_until: Until this moment on `time.monotonic`, the same member is asked again while
                 it reports that the query is running.
             to_leader: Whether to prefer the leader. A slow query there would hold up the commands of
-                all clients.
+                all clients, and one attempt at a frozen leader would outlast a short lease.
 
         Raises:
             ForwardToLeader, Overloaded: The request was not carried out. Try again.
@@ -262,7 +268,9 @@ class Endpoints:
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
         at = self._at
-        url = (to_leader and self._leader.url) or self._urls[at]
+        url = (to_leader and not (watch_s and self._is_idle) and self._leader.url) or self._urls[at]
+        if watch_s > LEADER_WATCH_S and url != self._urls[at]:
+            watch_s, body = LEADER_WATCH_S, body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
         self._failed.pop(url, None)
         try:
             response, limit_s = None, max(limit_s, 0.05)
@@ -280,25 +288,27 @@ class Endpoints:
             self._failed = {}
             raise
         except RaftError as error:
-            self._leave(url, at)
             is_lasting = isinstance(error, AccessDenied | ConfigError | TransportError)
-            if link.stamps != self._access.stamps():  # a token or certificate was renewed
-                self._link, self._failed = None, {}
-            elif is_lasting:
-                self._failed[url] = error
+            self._leave(link, url, at, error if is_lasting else None)
             self._raise_if_refused()
             if is_lasting:
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
         self._failed, self.last_failure = {}, ""
+        if watch_s:
+            self._is_idle = reply.value == body["unless"]
         self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
 
-    def _leave(self, url: str, at: int) -> None:
+    def _leave(self, link: _Link, url: str, at: int, lasting: RaftError | None) -> None:
         """Avoid a URL that has failed. `at` is the position in the URLs at which the request began."""
         self._leader.leave(url)
         if url == self._urls[at]:
             self._at = (at + 1) % len(self._urls)
+        if link.stamps != self._access.stamps():  # a token or certificate was renewed
+            self._link, self._failed = None, {}
+        elif lasting is not None:
+            self._failed[url] = lasting
 
     def _status(self, link: _Link, url: str) -> Response:
         return BLOCKING.run(

@@ -28,7 +28,8 @@ class LeaderSearch:
     """What one process knows about the leader.
 
     Attributes:
-        url: The URL that last proved to be the leader's. It stays in use until another is found.
+        url: The URL that last proved to be the leader's. It stays in use until another is found, or
+            another URL reports a new leader.
     """
 
     def __init__(self, urls: Sequence[str]) -> None:
@@ -50,6 +51,7 @@ class LeaderSearch:
             return
         if response.leader != self._leader:
             self._leader, self._excluded, self._pause_s, self._next_at = response.leader, set(), PAUSE_S, 0
+            self.url = url if url == self.url else None  # the former leader may be frozen
         if response.leader == response.node or self.url not in {url, None}:  # or the call avoided the leader
             return
         self._excluded.add(url)

@@ -37,13 +37,15 @@ from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.styles import Awaited
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
-from raft_engine.types.reply import CALL_BYTES_MAX, Reply
+from raft_engine.types.reply import CALL_BYTES_MAX, Reply, fingerprint
 
 Machine = TypeVar("Machine", bound=Replicated)
 AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
+REPEAT_S: Final = 1.0
+"""The pause after a member before 0.5.0 has answered a long poll at once, because it does not know hashes."""
 PATIENCE: Final = 0.9
 """The part of its time limit for which a query stays with the member that runs it. Another member
 gets the rest, because the query may be stuck on one member only.
@@ -126,12 +128,13 @@ class RemoteClient:
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt to send a session's write. Members do not report the log id of the write."""
-        numbered = split_data(data)
+        numbered, endpoints = split_data(data), self._process.get().endpoints
         if numbered is not None and _SENDING.get().method.recipes_since > PLAIN_VERSION:
-            self._process.get().endpoints.try_exact()
+            endpoints.try_exact()
+        to_leader = numbered is None or not _SENDING.get().method.is_renewal
         plain = None if numbered is None else lambda: write_data(*numbered[:3], _SENDING.get().plain())
         try:
-            reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain)
+            reply = await endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain, to_leader=to_leader)
         except SessionExpired:
             return WriteOutcome(BEFORE_LOG, Expired(0))
         except NotYetSupported as error:
@@ -160,10 +163,13 @@ class RemoteClient:
             return await post(to_leader=request.method.is_built_in)
 
         try:
-            return (await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style))[0]
+            reply, _ = await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style)
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
+        if unless and reply.value != unless and fingerprint(reply.value) == unless:
+            await self.style.sleep(min(watch_s, REPEAT_S))
+        return reply
 
 
 def _checked(request: Request) -> Request:
@@ -266,7 +272,7 @@ def connect(
             checker knows the types of the calls if the class is also derived from `Awaited`.
         endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
             They are tried in this order. Later calls go to the leader if it is among them, except
-            for your own queries, because a slow query would hold up the leader.
+            for your own queries, renewals of locks and claims, and long waits.
         token: A token with the role `write`. The role `read` is enough for queries.
         token_file: A file with such a token. All files are read at the first call, and again after
             a failure if they have changed.

@@ -388,8 +388,8 @@ class Replicated(ServedMachine):
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED
 
-    def raft_query(self, data: bytes) -> Reply:
-        return as_reply(self.raft_outcome(data))
+    def raft_query(self, data: bytes, members: Collection[int] = ()) -> Reply:
+        return as_reply(self.raft_outcome(data, members))
 
     def check(self, data: bytes) -> None:
         if data == OPEN:

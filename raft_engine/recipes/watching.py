@@ -25,19 +25,10 @@ from raft_engine.recipes.shared import Shared, SharedCounter, SharedDict, Shared
 from raft_engine.recipes.styles import P, R
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
 from raft_engine.recipes.waiting import Watcher
-from raft_engine.types.reply import Reply
+from raft_engine.types.reply import Reply, fingerprint
 
 POLL_S: Final = 5.0
 """The longest time between two confirmations by a quorum that the value is current."""
-_QUERIES: Final[dict[object, Query[..., Any]]] = {
-    SharedCounter.value: Shared._counter_value,
-    SharedDict.get: Shared._dict_get,
-    SharedDict.items: Shared._dict_items,
-    SharedSet.items: Shared._set_items,
-    SharedQueue.size: Shared._queue_size,
-    SharedQueue.claimed: Shared._queue_claimed,
-    SharedLock.inspect: Shared._lock_info,
-}
 
 
 @overload
@@ -48,7 +39,8 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     """Return an iterator over the current result of `read(*args, **kwargs)`, and then its changes.
 
     The query runs again only after an entry was applied, so it must depend on the state alone.
-    Members before 0.5.0 answer a watch too, but they also run its query while nothing is written.
+    Members before 0.5.0 answer a watch too, but they also run its query while nothing is written,
+    and send a value of more than 4 KiB again every second.
     Each member times a lock itself, so after a change of member an expired holder may briefly reappear.
     To follow the leader, use `Raft.leader_changes`.
 
@@ -66,10 +58,19 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         Rejected: An argument does not fit its annotation.
         RuntimeError: The caller is a command or a query.
     """
+    queries: dict[object, Query[..., Any]] = {  # no constant, because mypy cannot type one within the cycle of imports
+        SharedCounter.value: Shared._counter_value,
+        SharedDict.get: Shared._dict_get,
+        SharedDict.items: Shared._dict_items,
+        SharedSet.items: Shared._set_items,
+        SharedQueue.size: Shared._queue_size,
+        SharedQueue.claimed: Shared._queue_claimed,
+        SharedLock.inspect: Shared._lock_info,
+    }
     if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
         app = cast("Any", read.func).__self__
         request = Request(app.raft_codec, query, query.arguments(app, read.args[1:] + args, read.keywords | kwargs))
-    elif query := _QUERIES.get(getattr(read, "__func__", None)):
+    elif query := queries.get(getattr(read, "__func__", None)):
         app, arguments = read.__self__._shared, inspect.signature(read).bind(*args, **kwargs).arguments
         default = arguments.pop("default", None)
         request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments})
@@ -95,7 +96,7 @@ class Changes(Generic[R]):
     def __init__(self, client: Watcher, request: Request) -> None:
         self._client = client
         self._request = request
-        self._encoded: bytes | None = None
+        self._fingerprint: bytes | None = None
         self._content: Hashable = None
         self._is_closed = False
         self._signal: Signal | None = None
@@ -132,10 +133,10 @@ class Changes(Generic[R]):
         try:
             self._signal = self._client.style.signal()
             while not self._is_closed and (reply := await self._reply(self._signal)) is not None:
-                if reply.value != self._encoded:
+                if (found := fingerprint(reply.value)) != self._fingerprint:
                     decode = functools.partial(self._decode, reply)
                     value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
-                    self._encoded = reply.value
+                    self._fingerprint = found
                     if content != self._content:
                         self._content = content
                         return value
@@ -148,7 +149,7 @@ class Changes(Generic[R]):
 
         A long poll runs in the background, because `close` could not interrupt a blocking request.
         """
-        style, unless = self._client.style, self._encoded
+        style, unless = self._client.style, self._fingerprint
         if unless is None:
             return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
         reply: Future[Reply] = Future()

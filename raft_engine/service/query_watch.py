@@ -10,12 +10,11 @@ from typing import Any, Final, NamedTuple
 from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.common.tasks import settle, wait_set
-from raft_engine.errors import RaftError
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.state_machine import InThread, ServiceMachine
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import RaftMetrics, ServerState
-from raft_engine.types.reply import Reply
+from raft_engine.types.reply import Reply, fingerprint
 
 CHECK_S: Final = 0.25
 """How often the leader is checked, and timed queries run, while no entry is applied."""
@@ -36,7 +35,7 @@ RUNS_MAX: Final = 65_536
 
 
 class _Waiting(NamedTuple):
-    unless: bytes
+    fingerprint: bytes
     leader: NodeId | None
     applied: int
     may_take_long: bool
@@ -56,7 +55,7 @@ class QueryWatch:
         self._machine = machine
         self._results = results
         self._is_timed = is_timed
-        self._waiting: dict[bytes, dict[asyncio.Future[Reply | RaftError], _Waiting]] = {}
+        self._waiting: dict[bytes, dict[asyncio.Future[Reply | Exception | None], _Waiting]] = {}
         self._runs: dict[int, tuple[int, int]] = {}
         """By the hash of a query: the applied index at its latest run, and the hash of the result. Like
         the pause, this outlasts a long poll, so that a renewed poll causes no run.
@@ -66,8 +65,8 @@ class QueryWatch:
         self._task: asyncio.Task[None] | None = None
 
     async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply:
-        """Return the reply to a query once its result differs from `unless`. Call this after a
-        linearizable read.
+        """Return the reply to a query once its result differs from `unless`, which is an encoded result
+        or its `fingerprint`. Call this after a linearizable read.
 
         Returns:
             A reply with `unless` after the timeout, or if this node has lost its leader and so may
@@ -76,12 +75,12 @@ class QueryWatch:
         Raises:
             RaftError: This node cannot run the query.
         """
-        changed: asyncio.Future[Reply | RaftError] = asyncio.get_running_loop().create_future()
+        changed: asyncio.Future[Reply | Exception | None] = asyncio.get_running_loop().create_future()
         callers = self._waiting.setdefault(data, {})
-        callers[changed] = _Waiting(unless, self._leader(), self._applied(), may_take_long)
+        callers[changed] = _Waiting(fingerprint(unless), self._leader(), self._applied(), may_take_long)
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="raft-queries")
-        elif not (self._is_timed or self._is_current(data, unless)):
+        elif not (self._is_timed or self._is_current(data, callers[changed])):
             self._results.wake()
         try:
             await asyncio.wait([changed], timeout=wait_s)
@@ -95,10 +94,10 @@ class QueryWatch:
                 self._task.cancel()
                 self._task = self._running = None
                 self._results.unwatch()
-        reply = changed.result() if changed.done() else Reply(unless)
-        if isinstance(reply, RaftError):
+        reply = changed.result() if changed.done() else None
+        if isinstance(reply, Exception):
             raise reply
-        return reply
+        return reply or Reply(unless)
 
     def _applied(self) -> int:
         return self._machine().inner_applied.index
@@ -107,8 +106,8 @@ class QueryWatch:
         seen = outline_of(self._raft)
         return None if isinstance(seen, RaftMetrics) and seen.state is ServerState.SHUTDOWN else seen.leader
 
-    def _is_current(self, data: bytes, result: bytes) -> bool:
-        return not self._is_timed and self._runs.get(hash(data)) == (self._applied(), hash(result))
+    def _is_current(self, data: bytes, caller: _Waiting) -> bool:
+        return not self._is_timed and self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
 
     def _pause(self, seconds: float) -> None:
         self._pause_until = max(self._pause_until, time.monotonic() - CREDIT_S) + min(seconds, PAUSE_MAX_S)
@@ -131,29 +130,30 @@ class QueryWatch:
     async def _answer(self, data: bytes) -> float:
         """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
         callers, applied = dict(self._waiting.get(data, {})), self._applied()
-        reply, spent_s = None, 0.0
+        members, found, spent_s = outline_of(self._raft).membership.membership.nodes, None, 0.0
+        reply: Reply | Exception | None = None
         may_take_long = any(caller.may_take_long for caller in callers.values())
         clock = time.monotonic if may_take_long else time.thread_time  # an application's query may block
 
-        def run(machine: Any) -> tuple[Reply | RaftError, float]:
+        def run(machine: Any) -> tuple[Reply, bytes, float]:
             begun = clock()
-            try:
-                reply = machine.raft_query(data)
-            except RaftError as error:
-                return error, clock() - begun
-            self._runs[hash(data)] = applied, hash(reply.value)
-            return reply, clock() - begun
+            reply = machine.raft_query(data, members)
+            return reply, fingerprint(reply.value), clock() - begun
 
-        if not all(self._is_current(data, caller.unless) for caller in callers.values()):
+        if not all(self._is_current(data, caller) for caller in callers.values()):
             self._running = data
-            reply, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
+            try:
+                reply, found, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
+                self._runs[hash(data)] = applied, hash(found)
+            except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
+                reply = error
             self._running = None
             self._pause(spent_s * BUSY_PAUSE + (PAUSE_MIN_S if may_take_long else 0))
         leader, applied = self._leader(), min(applied, self._applied())
         for changed, caller in callers.items():
             if leader is None or leader != caller.leader or applied < caller.applied:  # a new engine replays the log
-                settle(changed, Reply(caller.unless))
-            elif isinstance(reply, RaftError) or (reply is not None and reply.value != caller.unless):
+                settle(changed, None)
+            elif reply is not None and found != caller.fingerprint:
                 settle(changed, reply)
                 if self._is_timed:
                     self._pause_until = 0.0

@@ -14,7 +14,7 @@ import asyncio
 import inspect
 import logging
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
@@ -107,7 +107,7 @@ class ServedMachine:
         """Return the data to write for a write that another node has forwarded."""
 
     @abstractmethod
-    def raft_query(self, data: bytes) -> Reply:
+    def raft_query(self, data: bytes, members: Collection[int] = ()) -> Reply:
         """Run an encoded query, inside `raft.read`.
 
         Raises:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Final
 
 import msgspec
@@ -10,6 +11,7 @@ BATCH_CALLS_MAX: Final = 64
 """The number of calls that one request of a process that is not a member may carry."""
 CALL_BYTES_MAX: Final = 12 * 1024 * 1024
 """The largest encoded command or query that a client of `connect` may send."""
+UNHASHED_BYTES_MAX: Final = 4096
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -26,3 +28,8 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     text: str = ""
     origin: str = ""
+
+
+def fingerprint(value: bytes) -> bytes:
+    """Return what stands for an encoded result in a long poll: the result itself, or the hash of a large result."""
+    return value if len(value) <= UNHASHED_BYTES_MAX else hashlib.sha256(value).digest()

@@ -24,7 +24,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import TransportError
 from raft_engine.recipes import Shared
-from raft_engine.recipes.connections import NoResponseError, NotSentError, Response
+from raft_engine.recipes.connections import NoResponseError, NotSentError, Response, is_readable
 from raft_engine.recipes.endpoints import pool_class
 from tests.certificates import DAY, Authority
 from tests.nginx import nginx
@@ -77,6 +77,15 @@ def post(request):
         run = BLOCKING.run if request.param is BLOCKING else runner.run
         headers = {"authorization": "Bearer secret"}
         yield lambda url, body=OK, reply_s=DEADLINE_S: run(pool.request(url, "/call", headers, body, DEADLINE_S, reply_s))
+
+
+def test_a_closed_connection_is_noticed_without_poll_as_under_eventlet(monkeypatch):
+    monkeypatch.delattr("select.poll")
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        assert not is_readable(ours.fileno())
+        theirs.shutdown(socket.SHUT_WR)
+        assert is_readable(ours.fileno())
 
 
 def test_a_connection_is_kept_and_uses_no_proxy_cookie_or_netrc(server, post, monkeypatch, tmp_path):

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import threading
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
-from raft_engine import RaftError, connect, query
+from raft_engine import RaftError, connect, query, sync
 from raft_engine.api import session
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.recipes import Shared, endpoints, leader_search
 from raft_engine.recipes.connections import BlockingPool, NoResponseError, Response
 from raft_engine.recipes.endpoints import Access, Endpoints
 from raft_engine.recipes.leader_search import DETOURS
+from raft_engine.types.reply import Reply
 from tests.polling import DEADLINE_S
 from tests.service.services import Services
 
@@ -113,6 +116,34 @@ def test_calls_return_to_the_leader_after_an_error(cluster):
     assert cluster.calls(2) == "31"
     cluster.faults.clear()
     assert cluster.calls(DETOURS)[-1] == "3"
+
+
+def test_calls_leave_a_leader_that_another_member_reports_as_replaced(cluster):
+    cluster.calls(DETOURS)
+    cluster.leader, cluster.faults["3"] = "2", hang
+    assert cluster.calls(1, to_leader=False) + cluster.calls(1) == "11"
+
+
+def test_only_a_short_poll_after_a_change_goes_to_the_leader(cluster):
+    cluster.calls(DETOURS)
+    polls = []
+    for url in "13":
+        cluster.faults[url] = lambda body, url=url: polls.append((url, json.loads(body)["watch_ms"])) or cluster.answer(url)
+    for unless in (b"old", b"", b"", b"old", b""):  # the result is always empty
+        BLOCKING.run(cluster.endpoints.post("/v1/queries", {"data": b"", "unless": unless, "watch_ms": 5000}, 1, 5))
+    assert polls == [("3", 500), ("3", 500), ("1", 5000), ("1", 5000), ("3", 500)]
+
+
+def test_a_renewal_does_not_wait_for_a_frozen_leader(cluster):
+    cluster.calls(DETOURS)
+    shared = sync.connect(Shared, "http://127.0.0.1", timeout_s=DEADLINE_S)
+    shared.raft_client._process.get().endpoints = cluster.endpoints
+    one = msgspec.json.encode(Reply(msgspec.msgpack.encode(1)))
+    cluster.faults = {url: lambda _, url=url: cluster.answer(url)._replace(content=one) for url in "13"}
+    shared.counter("n").add()
+    cluster.leader, cluster.faults["3"], cluster.called = "2", hang, ""
+    shared._queue_renew("jobs", 1)
+    assert cluster.called == "1"
 
 
 class Reports(Shared):

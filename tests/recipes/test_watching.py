@@ -13,10 +13,12 @@ from typing import Any
 import pytest
 
 from raft_engine import AccessDenied, AsyncShared, ForwardToLeader, Rejected, Shared, command, connect, query, sync, watch
+from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import Stopped
 from raft_engine.management.access import hash_token
-from raft_engine.recipes import LockInfo, watching
-from raft_engine.recipes.calls import NoSuchCall
+from raft_engine.recipes import LockInfo, remote, watching
+from raft_engine.recipes.calls import NoSuchCall, NotYetSupported
+from raft_engine.recipes.endpoints import Endpoints
 from raft_engine.service import query_watch
 from raft_engine.testing.replicated import in_memory
 from raft_engine.types.reply import Reply
@@ -218,6 +220,69 @@ async def test_renewed_polls_run_no_query(one, monkeypatch):
 
 
 @slow
+async def test_renewed_polls_carry_only_the_hash_of_a_large_value(one, monkeypatch):
+    services, shop, _ = one
+    queries, sizes = services.rafts[1].value_queries, []
+    changed = queries.changed
+
+    async def measured(data, unless, *rest):
+        reply = await changed(data, unless, *rest)
+        sizes.append((len(unless), len(reply.value)))
+        return reply
+
+    monkeypatch.setattr(queries, "changed", measured)
+    monkeypatch.setattr(watching, "POLL_S", 0.1)
+    await shop.dict("texts").set("a", "x" * 100_000)
+    changes = watch(shop.dict("texts").get, "a")
+    await anext(changes)
+    step = asyncio.ensure_future(anext(changes))
+    await until(lambda: len(sizes) > 2)
+    assert {(32, 32)} == {*sizes}
+    await shop.dict("texts").set("a", "y" * 100_000)
+    assert "y" * 100_000 == await step
+
+
+def test_a_member_that_knows_no_hashes_is_asked_with_pauses(monkeypatch):
+    shop, letters, pauses = sync.connect(Shop, "http://127.0.0.1"), iter("xxxy"), []
+
+    async def post(*_, **_options):
+        return Reply(shop.raft_codec.encode_result(next(letters) * 100_000))
+
+    async def sleep(_style, seconds):
+        pauses.append(seconds)
+
+    monkeypatch.setattr(Endpoints, "post", post)
+    monkeypatch.setattr(type(BLOCKING), "sleep", sleep)
+    changes = watch(shop.watch)
+    assert ("x", "y", [remote.REPEAT_S] * 2) == (next(changes)[0], next(changes)[0], pauses)
+
+
+@slow
+async def test_an_unexpected_error_ends_the_step_and_not_the_watch(started, monkeypatch):
+    shop = (await started(1, Shop)).rafts[1].state_machine
+    changes = watch(shop.stock, "apples")
+    await anext(changes)
+    with monkeypatch.context() as patch:
+        patch.setattr(Shop, "raft_query", lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            await asyncio.wait_for(anext(changes), DEADLINE_S)
+    await shop.put("apples", 1)
+    assert 1 == await anext(changes)
+
+
+@slow
+async def test_a_poll_learns_that_other_members_have_its_query(started):
+    services = await started(2, Shop)
+    await services.stop(2)
+    await services.start(2, state_machine=NewerShop)
+    await client_of(services, 2).put("apples", 1)
+    data = watch(client_of(services, kind=NewerShop).is_open)._request.plain()
+    await services.rafts[1].state_machine.stock("apples")
+    with pytest.raises(NotYetSupported, match="other members have it"):
+        await services.rafts[1].run(lambda raft: raft.value_queries.changed(data, b"", DEADLINE_S, True))
+
+
+@slow
 async def test_the_pause_after_a_query_holds_for_new_polls_but_not_for_queues(one, monkeypatch):
     services, shop, changes = one
     with monkeypatch.context() as patch:
@@ -350,7 +415,9 @@ async def test_a_snapshot_is_a_change_but_an_earlier_state_is_not(one):
     assert 2 == await anext(changes)
 
     async def restore(raft, chunks, log_id):
-        poll = asyncio.ensure_future(raft.value_queries.changed(changes._request.data, changes._encoded, DEADLINE_S, True))
+        poll = asyncio.ensure_future(
+            raft.value_queries.changed(changes._request.data, changes._fingerprint, DEADLINE_S, True)
+        )
         await asyncio.sleep(0)
         machine.restore(chunks, log_id)
         return changes._request.finish(await poll)

@@ -53,7 +53,7 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
     """`data`: the encoded query. While its encoded result is `unless`, the reply is held back for
-    up to `watch_ms`. `version`: as for a command.
+    up to `watch_ms`. Above 4 KiB, `unless` may be the SHA-256 of the result. `version`: as for a command.
     """
 
     data: bytes
