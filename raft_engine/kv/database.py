@@ -119,6 +119,8 @@ class Database:
 
     Attributes:
         list_reader: The reader for lists, which must not delay the reads of single keys.
+        looked_up: The applied entry, the keys and their stored sizes at the last `listing.counts_after`.
+            The lock of `list_reader` protects it.
         free_pages: By how many pages the file can shrink.
     """
 
@@ -138,6 +140,7 @@ class Database:
         self._cluster_id = cluster_id
         self._files = files or Files()
         self._reading_file = threading.Lock()
+        self.looked_up: tuple[LogId | None, set[bytes], list[tuple[int, int]]] = None, set(), []
         with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this file. Closing any descriptor of the file
             # would drop SQLite's locks, so this descriptor stays open.
@@ -184,9 +187,8 @@ class Database:
             pinned.check_structure()
             deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
-            raise damaged_database(
-                "the write-ahead log has lost commits that were only partly copied to the database file", self.path
-            )
+            message = "the write-ahead log has lost commits that were only partly copied to the database file"
+            raise damaged_database(message, self.path)
 
     def close(self) -> None:
         """Move the write-ahead log into the file if that log is intact, and close the database. May

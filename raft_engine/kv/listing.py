@@ -105,17 +105,18 @@ class Span(msgspec.Struct, frozen=True):
     def count(self) -> int:
         """Return the number of keys."""
         stored: int = self.connection.execute(_COUNT, (self.start, self.end)).get
-        return stored + _growth(self.connection, self.changes)[0]
+        return stored + _growth(self.changes, _stored_sizes(self.connection, list(self.changes)))[0]
 
 
-def _growth(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
-    """Return by how many keys and bytes `changes` enlarge the database. The database may already
-    contain some of the changes.
+def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[tuple[int, int]]:
+    """Return, for each batch of `keys`, how many of them the database has, and their size."""
+    return [size_of(connection, keys[at : at + ROWS_PER_STATEMENT]) for at in range(0, len(keys), ROWS_PER_STATEMENT)]
+
+
+def _growth(changes: Mapping[bytes, Item | None], old: Sequence[tuple[int, int]]) -> tuple[int, int]:
+    """Return by how many keys and bytes `changes` enlarge the database, given the stored sizes of
+    their keys. The database may already contain some of the changes.
     """
-    keys = list(changes)
-    old = [
-        size_of(connection, keys[start : start + ROWS_PER_STATEMENT]) for start in range(0, len(keys), ROWS_PER_STATEMENT)
-    ]
     sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
     return len(sizes) - sum(count for count, _ in old), sum(sizes) - sum(size for _, size in old)
 
@@ -138,12 +139,20 @@ def open_span(
 def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
     """Return the last entry in the database, and the number and size of the keys after `changes`.
 
+    Every status of a node needs these numbers, and a runbook asks ten times a second. So a changed
+    key is looked up only once between two commits.
+
     Raises:
         Damaged, StorageFailed, Closed: For the same reasons as in `open_span`.
     """
     with database.list_reader.transaction() as connection:
         meta = read_meta(connection, database.path)
-        keys, size = _growth(connection, changes)
+        applied, known, old = database.looked_up
+        if applied != meta.applied or not known <= changes.keys():
+            known, old = set(), []
+        old = old + _stored_sizes(connection, list(changes.keys() - known))
+        database.looked_up = meta.applied, set(changes), old
+    keys, size = _growth(changes, old)
     return meta.applied, meta.key_count + keys, meta.data_bytes + size
 
 
@@ -164,13 +173,10 @@ def merged(rows: Iterator[Row], changes: Mapping[bytes, Item | None]) -> Iterato
     waiting = iter(sorted(changes))
     key = next(waiting, None)
     for row in rows:
-        while key is not None and key < row[0]:
+        while key is not None and key <= row[0]:
             yield from _as_rows(key, changes[key])
             key = next(waiting, None)
-        if key == row[0]:
-            yield from _as_rows(row[0], changes[row[0]])
-            key = next(waiting, None)
-        else:
+        if row[0] not in changes:
             yield row
     while key is not None:
         yield from _as_rows(key, changes[key])

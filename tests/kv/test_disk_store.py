@@ -473,6 +473,27 @@ def test_the_counts_are_those_of_what_is_applied(open_store, waiting):
     assert expected.data_bytes + sum(len(b"%d" % number) + 1 for number in range(waiting)) == store.data_bytes
 
 
+def test_the_counts_look_up_a_changed_key_once_between_two_commits(open_store, monkeypatch):
+    store, looked_up, size_of = open_store(write_after_s=3600), [], listing.size_of
+    monkeypatch.setattr(listing, "size_of", lambda connection, keys: looked_up.extend(keys) or size_of(connection, keys))
+    for index in range(1, 61):
+        store.apply([nth(index)])
+        expected = state_after(index)
+        assert (store.key_count, store.data_bytes) == (expected.key_count, expected.data_bytes)
+        if index % 20 == 0:
+            assert len(looked_up) == len(set(looked_up)) > 0
+            store.flush()
+            looked_up.clear()
+
+
+def test_the_counts_forget_their_lookups_after_a_commit_and_for_other_keys(tmp_path):
+    with contextlib.closing(database.Database(tmp_path / "state.db")) as stored:
+        assert listing.counts_after(stored, {b"a": (b"v", 1)})[1:] == (1, 2)
+        stored.write({b"a": (b"v", 1)}, [], nth(1).log_id, (0, 0))
+        assert listing.counts_after(stored, {b"a": None, b"b": (b"vv", 2)})[1:] == (1, 3)
+        assert listing.counts_after(stored, {b"b": (b"vv", 2)})[1:] == (2, 5)
+
+
 def test_a_disk_that_reads_slowly_is_not_waited_for_on_the_event_loop(open_store, monkeypatch):
     store = filled(open_store(), 20)
     clock = itertools.count(step=disk_store.SLOW_READ_S * 2)
