@@ -23,7 +23,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from raft_engine import AccessDenied, TransportError
+from raft_engine import AccessDenied, TransportError, watch
 from raft_engine.recipes import Shared
 from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, Cluster, wait_until
@@ -260,6 +260,35 @@ def test_a_lock_is_exclusive_among_versions_while_processes_pause_and_links_are_
     finally:
         workers.end()
     print(f"{workers.exclusive_holders()} holders")
+
+
+def test_watches_go_on_in_order_while_members_are_cut_off_and_rebuilt(linked):
+    cluster, settings = linked.cluster, Workers(linked.cluster).settings | {"timeout_s": 600}
+    urls, counter = [node.url for node in cluster], connect(Shared, **settings).counter("hits")
+    clients = [connect(Shared, **settings | {"endpoints": urls[first:] + urls[:first]}) for first in range(3)]
+    seen = {watch(client.counter("hits").value): [] for client in clients}
+
+    def add_and_see():
+        total = counter.add()
+        wait_until(lambda: all(values[-1:] == [total] for values in seen.values()), f"all watches yield {total}")
+
+    for changes, values in seen.items():
+        threading.Thread(target=values.extend, args=(changes,), daemon=True).start()
+    try:
+        add_and_see()
+        cluster.raftctl("health", "--wait", "--timeout", "60s")
+        follower = str(cluster.followers()[0].node_id)
+        cluster.raftctl("rejoin-node", follower, "--yes", "--confirm", cluster.name, "--timeout", "120s")
+        for node in cluster:
+            add_and_see()
+            linked.links.cut([*linked.ways_to(node.node_id), *linked.ways_from(node.node_id)])
+            linked.links.wait_until_felt()
+            add_and_see()
+            linked.links.heal()
+    finally:
+        for changes in seen:
+            changes.close()
+    assert [values[values[0] == 0 :] for values in seen.values()] == [[*range(1, 8)]] * 3
 
 
 def test_raftctl_operates_a_served_class(linked):
