@@ -43,6 +43,7 @@ import secrets
 import socket
 import sys
 import time
+from collections import deque
 from typing import Any, Final, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
@@ -61,6 +62,10 @@ FRESH_SHARE, FRESH_MAX_S = 0.05, 0.5
 """A lease is fresh for this share of its time to live, and at most for this time."""
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
+_ABANDONED: Final[deque[str]] = deque(maxlen=4096)
+"""The latest owners whose release has failed. The other waiters of their process keep their places
+alive, so the lock still comes to them. The first waiter then repeats the release.
+"""
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
 logger = logging.getLogger("raft_engine.recipes")
@@ -200,9 +205,16 @@ class Holder:
                 return turn.expired
             if not place.is_first:
                 return 0
-            place.wake(turn.holder if isinstance(turn, Turn) else turn)
+            await self._notify(place, turn.holder if isinstance(turn, Turn) else turn)
             if time.monotonic() >= deadline:
                 return None
+
+    async def _notify(self, place: Place, holder: str) -> None:
+        """Wake the waiter of this process that has become the holder, or release the lock if that waiter is gone."""
+        place.wake(holder)
+        if holder in _ABANDONED:
+            with contextlib.suppress(Refused):
+                await self._style.result(self._shared.lock_release(self._name, holder))
 
     async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
         """Hold the lock if its lease is fresh. If not, and the lock passes quickly, give the rest of
@@ -251,6 +263,7 @@ class Holder:
         with contextlib.suppress(RaftError):  # after an error, the lock or the place in the queue expires by itself
             was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
             return was_held or self.now() >= self.held_until
+        _ABANDONED.append(self.owner)
         return True
 
 

@@ -65,6 +65,16 @@ async def test_a_hand_over_takes_one_entry_and_one_watch():
     assert {"_lock_wait": 5, "watch": 5, "lock_release": 5} == Counter(requests(job))
 
 
+@pytest.mark.parametrize(("failures", "before"), [(1, 1.5), (2, 3)])
+@in_virtual_time
+async def test_a_place_whose_release_failed_does_not_hold_up_the_next_waiter(failures, before):
+    job = occupied(until=1)
+    job.client.plan("lock_release", *[Fate(no_quorum())] * failures)
+    assert not await job.lock(wait_s=0).acquire()
+    await visit(job)
+    assert now() < before
+
+
 @in_virtual_time
 async def test_a_caller_that_does_not_wait_sends_no_long_poll():
     job, polls = occupied(until=1), []
