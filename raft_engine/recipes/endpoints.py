@@ -21,7 +21,7 @@ from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.common.file_stamp import stamp_of
 from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
+from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
 from raft_engine.errors import (
     AccessDenied,
     ConfigError,
@@ -69,6 +69,8 @@ _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "session_expired": SessionExpired,
 }
 """The refusals that every member would give, so that trying another member is pointless."""
+_CA_HINT: Final = "ca_file must name the cluster's CA"
+_CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
 _BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout"})
 
@@ -133,14 +135,15 @@ class Access(msgspec.Struct, frozen=True):
             )
         return headers | {"authorization": f"Bearer {token}"}
 
-    def tls(self) -> ssl.SSLContext:
-        """Return the client's TLS context.
+    def tls(self) -> tuple[Credentials, ssl.SSLContext]:
+        """Return the content of the client's TLS files, and its TLS context.
 
         Raises:
             ConfigError: The certificate, key or CA file cannot be used.
         """
         try:
-            return client_context(read_credentials(self.cert_file, self.key_file, self.ca_file))
+            own = read_credentials(self.cert_file, self.key_file, self.ca_file)
+            return own, client_context(own)
         except TlsFileError as error:
             raise ConfigError(f"{error}; {error.hint}") from error
 
@@ -196,7 +199,7 @@ class _Link:
         self.stamps = access.stamps()
         self.headers = access.headers()
         has_tls = any(url[:5].lower() == "https" for url in urls)
-        self.tls = access.tls() if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.credentials, self.tls = access.tls() if has_tls else (None, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
         self.pool = pool_class(style)(self.tls)
 
 
@@ -355,9 +358,10 @@ class Endpoints:
             return await self._batches.exchange(destination, body, request_all) or await request(path, body)
         except (NoResponseError, SenderInterruptedError) as error:
             if (refusal := _tls_refusal(error)) is not None:
-                why = explain(refusal, url, host=urlsplit(url).hostname or "")
-                hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
-                raise TransportError(f"{why.detail}; {why.hint if why.reason == 'plaintext' else hint}") from error
+                why = explain(refusal, url, own=link.credentials, host=urlsplit(url).hostname or "")
+                hint = _CA_HINT if isinstance(refusal, ssl.SSLCertVerificationError) else _CERTIFICATE_HINT
+                is_general = why.reason in {"unknown_authority", "no_certificate"} or not why.hint
+                raise TransportError(f"{why.detail}; {hint if is_general else why.hint}") from error
             self.last_failure = f"{url} did not reply: {error}"
             self._leader.leave(url, hangs=isinstance(error.__cause__, TimeoutError))
             if isinstance(error, NotSentError):

@@ -237,6 +237,10 @@ async def test_nginx_with_a_prefix_and_a_renewed_client_certificate(member, tmp_
     with nginx(tmp_path, port, text):
         with pytest.raises(TransportError, match="ca_file"):
             await call(kind(Shared, url, timeout_s=120).dict("d").get, "k")
+        with pytest.raises(TransportError, match="stranger"):
+            await call(
+                kind(Shared, url, ca_file=Authority(tmp_path / "stranger", "other").file, timeout_s=120).dict("d").get, "k"
+            )
         items = kind(Shared, url, ca_file=authority.file, cert_file=own, key_file=own_key, timeout_s=120).dict("d")
         with pytest.raises(ConfigError):
             await call(items.get, "k")
