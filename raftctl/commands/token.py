@@ -96,7 +96,7 @@ def create(
     else:
         data = {"id": created.line.id, "role": role, "name": created.line.name, "file": str(path), "line": str(created.line)}
         session.output.show("token", data, [Verbatim(created.line)], names=[created.line])
-        session.output.note("That line is for the tokens file. It has only the hash of the token.")
+        session.output.note("That is the token's line in the tokens file. It has only the hash of the token.")
         session.output.note(f"The token is in {path}, and its id is {created.line.id}.")
     if is_added:
         tell_of_tokens(session, folder)
