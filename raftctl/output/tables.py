@@ -1,4 +1,4 @@
-"""Formats tables. A pipe gets aligned plain text. On a terminal, the table is coloured and fitted to the width.
+"""Formats tables. A pipe gets aligned plain text. On a terminal, Rich colours the table and fits it to the width.
 
 In a pipe nothing is cut off.
 """
@@ -6,9 +6,9 @@ In a pipe nothing is cut off.
 from __future__ import annotations
 
 import enum
+import io
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from itertools import zip_longest
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
@@ -56,10 +56,12 @@ class Table(NamedTuple):
     rows: Sequence[Sequence[Cell | str]]
 
 
-_COLORED_ROWS_MAX: Final = 200
-"""A longer table that fits the terminal is printed as plain text, which is much faster."""
+_RICH_ROWS_MAX: Final = 200
+"""A longer table that fits the terminal is printed as plain text, because Rich would take a minute for 100,000 keys."""
 _LIST_COLUMNS_MAX: Final = 3
 """Rows with so few cells are folded as lines, not turned into paragraphs."""
+_ANY_WIDTH: Final = 1 << 30
+"""The width that is passed to Rich. The cells are already folded, so Rich must not break or cut them."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
 
 
@@ -106,16 +108,16 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     folded. If that is not enough, each row becomes a paragraph.
     """
     if _fits(table, width):
-        return plain(table) if len(table.rows) > _COLORED_ROWS_MAX else _fitted(table, width, color=color)
+        return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
     below = [at for at, column in enumerate(table.columns) if column.below]
     spare = sorted((-column.spare, at) for at, column in enumerate(table.columns) if column.spare and not column.below)
     if not below and not spare:
-        return _fitted(table, width, color=color)
+        return _by_rich(table, width, color=color)
     gone = set(below)
     while spare and not _fits(_without(table, gone), width):
         gone.add(spare.pop(0)[1])
     rest = _without(table, gone)
-    found = [drawn(rest, width, color=color) if _fits(rest, width) else _fitted(rest, width, color=color)]
+    found = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
     left_out = [column.title for at, column in enumerate(table.columns) if at in gone and at not in below]
     if left_out:
         found.append(folded(f"(columns left out: {listed(left_out)})", width))
@@ -175,23 +177,27 @@ def _as_list(table: Table, width: int) -> str:
     return "\n".join(lines)
 
 
-def _fitted(table: Table, width: int, *, color: bool) -> str:
+def _by_rich(table: Table, width: int, *, color: bool) -> str:
     widths = _widths(table, width)
     if widths is None:
         return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else _as_list(table, width)
-    from rich.cells import cell_len  # noqa: PLC0415
+    from rich.console import Console  # noqa: PLC0415
+    from rich.table import Table as RichTable  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
 
-    lines = [[Cell(column.title, Tone.STRONG) for column in table.columns]]
+    rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="")
+    for column in table.columns:
+        title = Text.assemble((column.title, Tone.STRONG))
+        rich_table.add_column(title, justify="right" if column.right else "left", no_wrap=True, min_width=column.least)
     for row in table.rows:
-        parts = [folded(_text(cell), most, "").split("\n") for cell, most in zip(row, widths, strict=True)]
-        lines += [list(map(Cell, texts, map(_tone, row))) for texts in zip_longest(*parts, fillvalue="")]
-    sizes = [max(column.least, *(cell_len(line[at].text) for line in lines)) for at, column in enumerate(table.columns)]
-
-    def padded(cell: Cell, column: Column, size: int) -> str:
-        text, gap = cell.text and paint(cell.text, cell.tone, color=color), " " * (size - cell_len(cell.text))
-        return gap + text if column.right else text + gap
-
-    return "\n".join("  ".join(map(padded, line, table.columns, sizes)).rstrip() for line in lines)
+        rich_table.add_row(
+            *(Text.assemble((folded(_text(cell), most, ""), _tone(cell))) for cell, most in zip(row, widths, strict=True))
+        )
+    buffer = io.StringIO()
+    colors: Final = "standard" if color else None
+    console = Console(file=buffer, width=_ANY_WIDTH, height=1, force_terminal=color, no_color=not color, color_system=colors)
+    console.print(rich_table)
+    return "\n".join(line.rstrip() for line in buffer.getvalue().removesuffix("\n").split("\n"))
 
 
 def _without(table: Table, gone: Collection[int]) -> Table:

@@ -71,12 +71,11 @@ def test_a_command_loads_no_other_topic(loaded, line, needless):
 
 
 @pytest.mark.slow
-def test_a_table_on_a_terminal_loads_only_the_widths_of_characters(loaded):
+def test_a_table_on_a_terminal_adds_only_rich(loaded):
     ours, theirs = os.openpty()
     with os.fdopen(ours), os.fdopen(theirs):
         modules = loaded("status", ExitCode.UNREACHABLE, stdout=theirs, COLUMNS="200", TERM="xterm")
-    assert "rich.cells" in modules
-    assert not modules & (NEVER | NOT_FOR_STATUS)
+    assert modules & (NEVER | NOT_FOR_STATUS) == {"rich.console"}
 
 
 @pytest.mark.slow
