@@ -13,9 +13,9 @@ from raft_engine import AsyncShared, Shared, connect, sync
 from raft_engine.errors import Stopped
 from raft_engine.management.http.parser import ParsingConnection
 from raft_engine.recipes.program import Program
-from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.service.local_results import LocalResults
 from tests.polling import until
+from tests.service.services import Services
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("steady_clock")]
 
@@ -53,12 +53,15 @@ async def test_a_leader_checks_a_write_once(started):
     raft._check.assert_called_once()
 
 
-async def test_a_leader_announces_the_commit_of_its_last_call(raft, monkeypatch):
-    announced = []
-    monkeypatch.setattr(Dispatcher, "announce_commit", lambda dispatcher: announced.append(dispatcher._committed))
-    before = raft.metrics().applied.index
-    await raft.state_machine.counter("a").add(1)
-    await until(lambda: max(announced, default=0) > before)
+async def test_a_leader_announces_the_commit_of_its_last_call(tmp_path):
+    services = Services(tmp_path, 2)
+    try:
+        leader = await services.start_without_ticks()
+        await leader.client_write(b"1", forward=True)
+        async with asyncio.timeout(45):  # ends before the first tick, which would announce the commit too
+            await until(lambda: services.rafts[2].state_machine.value == 1)
+    finally:
+        await services.stop()
 
 
 async def alone_and_together(raft, queries):
