@@ -199,7 +199,7 @@ def test_workers_share_a_counter_a_queue_and_a_lock_while_members_fail(linked):
         workers.begin()
         workers.until_all_go_on()
 
-        for node in (cluster[1], None):  # the one that all clients use, then the leader
+        for node in (cluster[1], None):  # the one that all clients begin with, then the leader
             killed = node or cluster.leader()
             killed.kill()
             workers.until_all_go_on()
@@ -272,8 +272,9 @@ def test_watches_go_on_in_order_while_members_are_cut_off_and_rebuilt(linked):
         total = counter.add()
         wait_until(lambda: all(values[-1:] == [total] for values in seen.values()), f"all watches yield {total}")
 
+    earlier = {*threading.enumerate()}
     for changes, values in seen.items():
-        threading.Thread(target=values.extend, args=(changes,), daemon=True).start()
+        threading.Thread(target=values.extend, args=(changes,), name="raft-watch", daemon=True).start()
     try:
         add_and_see()
         cluster.raftctl("health", "--wait", "--timeout", "60s")
@@ -288,6 +289,8 @@ def test_watches_go_on_in_order_while_members_are_cut_off_and_rebuilt(linked):
     finally:
         for changes in seen:
             changes.close()
+    # A poll that outlives the cluster would keep retrying for `timeout_s`, during later tests.
+    wait_until(lambda: all(one.name != "raft-watch" for one in {*threading.enumerate()} - earlier), "the last polls end")
     assert [values[values[0] == 0 :] for values in seen.values()] == [[*range(1, 8)]] * 3
 
 

@@ -65,6 +65,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch):
+    end_search()  # the search of an earlier test would ask this cluster
     made = Cluster()
     monkeypatch.setattr(BlockingPool, "request", made.request)
     monkeypatch.setattr(leader_search, "time", SimpleNamespace(monotonic=lambda: made.now))

@@ -7,7 +7,9 @@ import dataclasses
 import math
 import re
 import threading
+import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -211,6 +213,8 @@ async def test_renewed_polls_run_no_query(one, monkeypatch):
     monkeypatch.setattr(raft.value_queries, "changed", lambda *args: renewals.append(1) or changed(*args))
     monkeypatch.setattr(watching, "POLL_S", 0.03)
     monkeypatch.setattr(query_watch, "CHECK_S", 0.005)
+    now = time.monotonic()  # a client that is later than `POLL_S` would send a plain query
+    monkeypatch.setattr(remote, "time", SimpleNamespace(monotonic=lambda: now))
     RUNS.clear()
     step = asyncio.ensure_future(anext(changes, None))
     await until(lambda: len(renewals) > 20)
