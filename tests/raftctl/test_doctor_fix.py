@@ -95,6 +95,7 @@ def test_a_dead_run_is_finished(cluster, raftctl, killer, has_journal):
         "rejoin-node 3 --endpoint x",
         "rejoin-node 3 --driver manual",
         "drain 3 --undo",
+        "rolling-restart --reboot",
     ],
 )
 def test_no_other_command_is_taken_from_the_lock(cluster, raftctl, killer, command):
@@ -247,3 +248,19 @@ def test_a_node_that_cannot_start_is_rebuilt_instead_of_started(cluster, raftctl
     assert [one["rule"] for one in findings if one["node"] == 3] == ["alarms"]
     assert commands(raftctl(FIX)) == ["rejoin-node 3"]
     assert cluster.state_of(3) == WELL
+
+
+def test_an_empty_learner_is_admitted(cluster, raftctl):
+    cluster.incarnations[4] = ["4" * 32]
+    cluster.add_learner(4)
+    cluster.lose(4)
+    (fix,) = raftctl(FIX, code=None).data["fixes"]
+    assert (fix["command"], fix["exit_code"]) == ("raftctl trigger allow-next-revert --to 4", 0)
+    assert (cluster.incarnations[4][-1], cluster.wipes) == (cluster.nodes[4]["incarnation"], 0)
+
+
+def test_it_stops_if_writes_would_stop_during_the_rebuild(raftctl, among_fakes):
+    with Cluster((1, 2)).serving() as cluster:
+        cluster.damage(2)
+        assert ["too few" in line for line in raftctl(FIX, code=10).data["stopped"]] == [True]
+    assert cluster.mutations == []

@@ -171,6 +171,14 @@ def test_a_killed_run_is_finished_with_one_reboot_of_each_machine(raftctl, machi
     assert (machines.pending, the_run().outcome) == ({}, "done")
 
 
+def test_doctor_leaves_a_killed_reboot_to_a_person(raftctl, machines, killer):
+    assert killer.kills(REBOOT, "after stop of node 2")
+    killer.again()
+    result = raftctl("doctor --fix --yes --confirm demo -o json", code=10)
+    assert f"runs resume {the_run().run_id}" in result.out
+    assert (result.data["fixes"], machines.events, machines.pending) == ([], ["stop 2"], {})
+
+
 def test_the_kill_points_cover_the_whole_reboot(raftctl, machines, killer):
     assert not killer.kills(f"{REBOOT} --only 1", KILL_POINTS), killer.where
 

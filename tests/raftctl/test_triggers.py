@@ -605,6 +605,14 @@ def test_force_campaigns_without_a_leader(cluster, raftctl):
     assert [body for *_, body in cluster.mutations] == [{"pre_vote": False}]
 
 
+@pytest.mark.parametrize(("last_of_3", "elected"), [(log_id(101), 2), (log_id(101, term=3), 3)])
+def test_without_a_leader_the_voter_with_the_most_up_to_date_log_campaigns(cluster, raftctl, last_of_3, elected):
+    cluster.lead(None, term=3)
+    cluster.nodes[2]["last_log"], cluster.nodes[3]["last_log"] = log_id(105), last_of_3
+    raftctl("trigger elect --yes")
+    assert (cluster.paths, cluster.leader) == ([CAMPAIGN], elected)
+
+
 def test_force_is_refused_if_no_follower_runs(cluster, raftctl):
     cluster.down |= dict.fromkeys((2, 3), httpx.ConnectError("refused"))
     raftctl(FORCE, code=5)

@@ -12,6 +12,7 @@ from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity, new_incarnation
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.log_id import BEFORE_LOG
+from tests.commands.directories import contents
 from tests.storage.data_dirs import BARRIER, open_dir, used
 
 
@@ -76,3 +77,28 @@ def test_an_earlier_incarnation_in_the_same_cluster_need_not_stay(tmp_path):
     old = load_identity(path, Files())
     join_cluster(path, Identity(old.cluster, old.node_id, new_incarnation(Files()), cluster_id=old.cluster_id), Files())
     assert [True, True] == removable(path)
+
+
+def test_of_a_linked_log_only_the_link_is_retired_and_removed(tmp_path):
+    path, outside = tmp_path / "n1", tmp_path / "outside"
+    used(path).close()
+    (path / "log").rename(outside)
+    (path / "log").symlink_to(outside)
+    directory = open_dir(path)
+    name = directory.wipe(BARRIER, "rejoin")
+    directory.close()
+    assert (path / name / "log").readlink() == outside
+    assert ((path / "log").is_dir(), (path / "log").is_symlink()) == (True, False)
+    old_log = contents(outside)
+    remove_retired(path, name, Files())
+    assert contents(outside) == old_log
+    assert any(outside.iterdir())
+
+
+def test_a_directory_that_ends_in_keep_is_not_listed_and_outlasts_a_start(tmp_path):
+    path = tmp_path / "n1"
+    name = wiped(path)
+    kept = (path / name).rename(path / f"{name}.keep")
+    before = contents(kept)
+    open_dir(path).close()
+    assert (list_retired(path, {}, Files()), contents(kept)) == ([], before)

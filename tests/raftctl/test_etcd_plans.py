@@ -1,0 +1,159 @@
+"""What commands decide to do on etcd: to which members, in which order, and when not at all."""
+
+from __future__ import annotations
+
+import datetime as dt
+from unittest import mock
+
+import msgspec
+import pytest
+
+from raftctl.actions.etcd.space import defragment
+from raftctl.checks.etcd.rebuild import rebuild_rules
+from raftctl.client.etcd.protobuf import blobs, decode, encode
+from raftctl.deadline import Deadline
+from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
+from raftctl.runbook.past_runs import PAST_RUNS_KEY, PastRun
+from raftctl.runbook.steps.node_outage import all_healthy
+from tests.raftctl.etcd_replies import client_of, observe
+from tests.raftctl.polls import named
+
+COMMITTED = 9000
+CONFIG = """current-context = "cp"
+[contexts.cp]
+engine = "etcd"
+endpoints = ["http://m1:2379"]
+[contexts.cp.nodes.1]
+member = "m1"
+[contexts.cp.nodes.2]
+member = "m2"
+[contexts.cp.nodes.3]
+member = "m3"
+driver = "command"
+stop = "true"
+wipe = "true"
+start = "true {initial_cluster}"
+"""
+FIX = "doctor --fix --dry-run -o json"
+
+
+class Member(msgspec.Struct):
+    revision: int = 40
+    hash: int = 1
+    lag: int = 0
+    is_learner: bool = False
+    is_alone: bool = False
+
+
+class Etcd:
+    """Stands in for `Channels`: the members m1 to m3, which can only be read."""
+
+    def __init__(self):
+        self.members = {node: Member() for node in (1, 2, 3)}
+        self.leader, self.alarm, self.size, self.keys = 1, "", 1000, {}
+        self.deadline = Deadline(600.0)
+
+    def close(self):
+        pass
+
+    def metrics(self, _url, _within_s):
+        return None
+
+    def read(self, url, method, request=b"", *, within_s):
+        node = int(url.removeprefix("http://m").removesuffix(":2379"))
+        own = self.members[node]
+        header = encode({1: encode({1: 7, 2: node, 3: own.revision, 4: 2})})
+        if method == "Cluster/MemberList":
+            return header + encode({2: [self._listed(one) for one in ([node] if own.is_alone else self.members)]})
+        if method == "Maintenance/HashKV":
+            return header + encode({2: own.hash})
+        if method == "KV/Range":
+            found = [encode({1: key, 5: self.keys[key]}) for key in blobs(decode(request), 1) if key in self.keys]
+            return header + encode({2: found})
+        raft = {4: node if own.is_alone else self.leader, 5: COMMITTED, 6: 2, 7: COMMITTED - own.lag}
+        return header + encode({2: "3.6.14", **raft, 8: self.alarm, 9: self.size, 10: int(own.is_learner)})
+
+    def _listed(self, node):
+        urls = {3: f"http://m{node}:2380", 4: f"http://m{node}:2379"}
+        return encode({1: node, 2: f"m{node}", **urls, 5: int(self.members[node].is_learner)})
+
+
+@pytest.fixture
+def etcd(raftctl, among_fakes, monkeypatch):
+    fake = Etcd()
+    raftctl.config.write_text(CONFIG)
+    monkeypatch.setattr("raftctl.client.etcd.connecting.Channels", lambda **_options: fake)
+    monkeypatch.setattr("socket.create_connection", mock.Mock())  # every peer URL is open
+    return fake
+
+
+def fixes(result):
+    return [fix["command"].removeprefix("raftctl ") for fix in result.data["fixes"]]
+
+
+@pytest.mark.parametrize(("revision", "commands"), [(1, ["rejoin-node 3"]), (2, [])])
+def test_a_cluster_of_its_own_is_rebuilt_only_if_nothing_was_written_to_it(etcd, raftctl, revision, commands):
+    etcd.members[3] = Member(revision=revision, is_alone=True)
+    assert fixes(raftctl(FIX, code=10)) == commands
+
+
+@pytest.mark.parametrize(("node", "hours", "commands"), [(3, 23, []), (3, 25, ["rejoin-node 3"]), (2, 1, ["rejoin-node 3"])])
+def test_doctor_rebuilds_each_member_at_most_once_in_24_hours(etcd, raftctl, node, hours, commands):
+    at = dt.datetime.now(dt.UTC) - dt.timedelta(hours=hours)
+    earlier = PastRun(run="earlier", cluster_id="7", goal="", operator="ann", outcome="done", at=at, repaired=node)
+    etcd.keys[PAST_RUNS_KEY] = msgspec.json.encode([earlier])
+    etcd.members[3].hash = 2
+    assert fixes(raftctl(FIX, code=10)) == commands
+
+
+@pytest.mark.parametrize(("leader", "order"), [(1, [2, 3, 1]), (2, [1, 3, 2])])
+def test_the_leader_is_defragmented_last(etcd, leader, order):
+    etcd.leader = leader
+    client = client_of(etcd)
+    assert [action.node for action in defragment(client, client.observe(), None, None)] == order
+
+
+@pytest.mark.parametrize(("lag", "verdict"), [(100, "ok"), (101, "fail")])
+def test_a_restart_allows_a_lag_of_100_entries(etcd, lag, verdict):
+    etcd.members[2].lag = lag
+    assert all_healthy(observe(etcd, "m1")).verdict == verdict
+
+
+@pytest.mark.parametrize(("node", "lag", "verdict"), [(2, 5000, "ok"), (2, 5001, "fail"), (3, 5001, "ok")])
+def test_a_rebuild_allows_the_other_voters_a_lag_of_5000_entries(etcd, node, lag, verdict):
+    etcd.members[node].lag = lag
+    assert named("others-healthy", rebuild_rules(observe(etcd, "m1"), 3, {}, None)).verdict == verdict
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_compare_saves_nothing_if_a_voter_of_a_large_database_differs(etcd, raftctl, tmp_path, node):
+    etcd.size, etcd.members[node].hash = 1 << 30, 2
+    error = raftctl("backup save --compare -o json", str(tmp_path / "cp.db"), code=14).err
+    assert "digest_mismatch" in error
+    assert list(tmp_path.glob("*cp.db*")) == []
+
+
+@pytest.mark.parametrize(
+    ("alarm", "first"), [("", "add"), ("memberID:3 alarm:NOSPACE ", "remove"), ("memberID:3 alarm:CORRUPT ", "remove")]
+)
+def test_a_replaced_member_with_an_alarm_is_removed_first(etcd, alarm, first):
+    etcd.alarm = alarm
+    client = client_of(etcd)
+    session = mock.Mock(client=client, etcd=client, deadline=etcd.deadline)
+    runbook = EtcdReplace(EtcdReplaceParams(old=3, new="m4=http://m4:2380", timeout_s=1.0))
+    plan = runbook.plan(session, client.observe(), None)
+    runbook.state = plan.state
+    assert [one.rule for one in plan.findings if one.verdict.refuses] == []
+    assert runbook.steps()[0].name == first
+
+
+@pytest.mark.parametrize(("options", "restored", "left_out"), [("", [1, 3], [2]), ("--member m1 --member m2", [1, 2], [3])])
+def test_a_restore_leaves_a_learner_out_unless_it_is_named(etcd, raftctl, options, restored, left_out):
+    etcd.members[2].is_learner = True
+    with (
+        mock.patch("raftctl.commands.etcd_restore.find_etcdutl"),
+        mock.patch("raftctl.commands.etcd_restore.start") as start,
+    ):
+        raftctl(f"backup restore --from-survivor --driver manual {options}")
+    _session, runbook = start.call_args.args
+    assert (sorted(runbook.params.members), sorted(runbook.params.left_out)) == (restored, left_out)
