@@ -1,7 +1,7 @@
 """Routes that prove something about a cluster's data: the barrier, and digests of the state
 machine.
 
-A node keeps a digest for 30 seconds. If raftctl asks later, it repeats the comparison at a new entry.
+If a node has dropped a digest before raftctl asks for it, raftctl repeats the comparison at a new entry.
 """
 
 from __future__ import annotations
