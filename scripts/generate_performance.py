@@ -22,6 +22,7 @@ PUBLISHED: Final = Path("benchmarks/results/published.json")
 
 _CONNECT: Final = "connect: "
 _ZOOKEEPER: Final = "ZooKeeper with kazoo"
+_AT_LEADER: Final = f"{_ZOOKEEPER} at its leader"
 _GRPC: Final = "best etcd gRPC"
 _GATEWAY_NOTE: Final = 'In rows with "gateway", only the JSON gateway of etcd was measured, which is slower than gRPC.'
 _KEYS: Final = "1,000,000 keys of 100 bytes: "
@@ -38,6 +39,7 @@ _RATES: Final = {
     "linearizable GET/s, 64 connections, spread over all nodes": "linearizable GET on all nodes",
     "kill -9 of the leader: time without a successful write (median)": "write outage after kill -9 of the leader",
     "planned transfer of leadership: time without a successful write (median)": "write outage in a planned transfer",
+    "frozen disk of the leader: time without a successful write (median)": "write outage under a frozen disk",
     "memory of a node after these loads (largest of three)": "memory of a node after the puts",
     "processor time of the leader outside the kernel for a lone PUT": "user CPU time of the leader for a single PUT",
     "the same of a follower (mean of both)": "user CPU time of a follower for a single PUT",
@@ -80,19 +82,24 @@ class Row:
 
     @property
     def best_peer(self) -> str | None:
-        """The same as `peer`, or etcd through gRPC if that was measured and is better."""
-        return min((peer for peer in (self.peer, _GRPC) if peer in self.data["ratios"]), key=self.advantage, default=None)
+        """The same as `peer`, or etcd through gRPC, or ZooKeeper's leader, whichever was best."""
+        peers = (peer for peer in (self.peer, _GRPC, _AT_LEADER) if peer in self.data["ratios"])
+        return min(peers, key=self.advantage, default=None)
 
     @property
     def interface(self) -> str:
         """How the load reached `best_peer`, or "" if the row does not measure etcd under load."""
         if self.best_peer == _GRPC:
             return "gRPC"
-        return "gateway" if self.data["name"] in _RATES or self.data["name"].endswith("puts to random keys") else ""
+        is_load = self.data["name"] in _RATES or self.data["name"].endswith("puts to random keys")
+        return "gateway" if is_load and self.peer and not self.data["name"].startswith("memory") else ""
 
-    def cells(self) -> list[str]:
-        """Return our figure, the peer's figure and their ratio."""
-        return [self.figure(), self.figure(self.peer), self.ratio(self.peer)]
+    def cells(self, *peers: str | None) -> list[str]:
+        """Return our figure, and the figure and ratio of each peer. The default is the best peer."""
+        return [
+            self.figure(),
+            *(cell for peer in peers or [self.best_peer] for cell in (self.figure(peer), self.ratio(peer))),
+        ]
 
     def advantage(self, peer: str) -> float:
         """Return how many times better ours is. Below 1, the peer is better."""
@@ -108,16 +115,16 @@ def pages() -> dict[Path, str]:
     source = f"[{PUBLISHED.name}](../{PUBLISHED})"
     blocks = {
         "run": f"The tables were measured with **{version}** on {run['about']['machine']}. {source} has every round.",
-        "etcd": table(("measurement", "ours", "etcd", "÷ etcd", "÷ etcd's gRPC", "÷ upper bound"), _rates(rows)),
+        "etcd": table(("measurement", "ours", "etcd", "÷ etcd", "etcd's interface", "÷ upper bound"), _rates(rows)),
         "connect": table(
-            ("calls", "ours", "ZooKeeper", "÷ ZooKeeper"),
-            ([name, *row.cells()] for name, row in _below(rows, _CONNECT).items()),
+            ("calls", "ours", "kazoo at a follower", "ratio", "kazoo at the leader", "ratio"),
+            ([name, *row.cells(_ZOOKEEPER, _AT_LEADER)] for name, row in _below(rows, _CONNECT).items()),
         ),
         "operations": table(
             ("operation", "a million keys: ours", "etcd", "÷ etcd", "1 GiB: ours", "etcd", "÷ etcd"), _operations(rows)
         ),
         "command-line": _with_peers(rows, "raftctl "),
-        "library": _with_peers(rows, "library writes|longest stall"),
+        "library": _with_peers(rows, "library writes|longest stall|a result of"),
     }
     return {
         PAGE: filled(PAGE, blocks),
@@ -133,7 +140,7 @@ def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
 
 def _rates(rows: dict[str, Row]) -> Iterator[list[str]]:
     for name, title in _RATES.items():
-        yield [title, *rows[name].cells(), *map(rows[name].ratio, (_GRPC, "upper bound"))]
+        yield [title, *rows[name].cells(), rows[name].interface, rows[name].ratio("upper bound")]
 
 
 def _operations(rows: dict[str, Row]) -> Iterator[list[str]]:
@@ -150,7 +157,7 @@ def _with_peers(rows: dict[str, Row], pattern: str) -> str:
     shown = []
     for name, row in rows.items():
         if re.match(pattern, name):
-            peers = [peer for peer in row.data["ratios"] if re.match("PySyncObj|patronictl|pip", peer)]
+            peers = [peer for peer in row.data["ratios"] if re.match("PySyncObj|patronictl|pip|minimal|the plain", peer)]
             ratios = "; ".join(f"{row.ratio(peer)} ({peer})" for peer in peers)
             shown.append((name.removesuffix(": start to end").replace("writes/s", "writes"), row.figure(), ratios))
     return table(("measurement", "ours", "÷ peer"), shown)
@@ -180,7 +187,7 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
         ("A million small keys, compared with etcd", _KEYS),
         ("1 GiB of large values, compared with etcd", _BYTES),
     ):
-        left_out = "percentile|terms|compared|memory|digest|worst|task|httpx"
+        left_out = "percentile|terms|compared|memory|digest|worst|task"
         groups.append(
             (title, {name: row for name, row in _below(all_rows, prefix).items() if not re.search(left_out, name)})
         )
