@@ -199,6 +199,7 @@ class _Link:
         self.stamps = access.stamps()
         self.headers = access.headers()
         has_tls = any(url[:5].lower() == "https" for url in urls)
+        self.credentials: Credentials | None
         self.credentials, self.tls = access.tls() if has_tls else (None, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
         self.pool = pool_class(style)(self.tls)
 
