@@ -20,8 +20,7 @@ from raft_engine.management.routes.calls import routes
 from raft_engine.types.reply import Reply
 from tests.management.fakes import FakeNode
 from tests.management.piped import DATE, Pipe
-from tests.management.test_fast_path import GET, PUT
-from tests.management.test_revocation import BEARER, access
+from tests.management.samples import BEARER, GET, PUT, access
 from tests.management.wire import until
 
 PATHS = [endpoint.path for endpoint in routes.endpoints]

@@ -20,11 +20,9 @@ from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
 from tests.management.piped import DATE
+from tests.management.samples import GET, PUT
 from tests.management.wire import Endpoint, read_reply
 from tests.properties import examples
-
-PUT = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
-GET = b"GET /v1/kv/key HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 class Two(NamedTuple):

@@ -11,16 +11,9 @@ import pytest
 
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import revocation
-from raft_engine.management.access import Role, Security, Token, hash_token
+from raft_engine.management.access import Role
+from tests.management.samples import BEARER, access
 from tests.management.wire import read_reply, request, until
-
-BEARER = "Authorization: Bearer secret"
-
-
-def access(*roles: Role) -> Security:
-    lines = [(Role.ADMIN, "other"), *((role, "secret") for role in roles)]
-    tokens = tuple(Token(role, text[0], bytes.fromhex(hash_token(text)[7:])) for role, text in lines)
-    return Security(frozenset({"localhost"}), tokens)
 
 
 @pytest.fixture(autouse=True)
