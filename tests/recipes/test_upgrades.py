@@ -16,7 +16,7 @@ from raft_engine.testing.replicated import check_upgrade
 from tests.recipes.nodes import Node
 from tests.recipes.versions import ALLOWED, RECORDS, version
 
-FIELD, MEMBER, ATTRIBUTE = (ALLOWED[row][0] for row in ("a new field", "a new member of an enum", "a new attribute"))
+FIELD, MEMBER, ATTRIBUTE = (ALLOWED[row][0] for row in ("a new field", "a new enum value", "a new attribute"))
 RENAME = ("Booking", "Reservation")
 
 
@@ -71,7 +71,7 @@ def test_the_check_finds_a_forbidden_change(edits, message):
         ("a new parameter", lambda app, new: app.pay("1A", new.Method.CARD, tip=5), "pay does not take tip"),
         ("a wider type for a parameter", lambda app, new: app.book(new.Booking(seat="2A"), "phone"), "how of book"),
         ("a new field", lambda app, new: app.book(new.Booking(seat="2A", wheelchair=True)), "no field wheelchair"),
-        ("a new member of an enum", lambda app, new: app.pay("1A", new.Method.VOUCHER), "no member 'voucher'"),
+        ("a new enum value", lambda app, new: app.pay("1A", new.Method.VOUCHER), "no member 'voucher'"),
         ("a new subclass", lambda app, new: app.book(new.Reduced(seat="2A")), "no annotation names Reduced"),
     ],
 )

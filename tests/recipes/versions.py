@@ -91,12 +91,12 @@ ALLOWED = {
         ("reserve(self, seat: str", "reserve(self, seat: str | None"),
     ],
     "a new attribute": [("#attribute", NOTE)],
-    "another first value": [("= 1000", "= 1200"), ("_number = 100", "_number = 500")],
+    "a different initial value": [("= 1000", "= 1200"), ("_number = 100", "_number = 500")],
     "an attribute that nothing uses any longer": [('unused: list[str] = ["kept"]', "")],
     "a new field": [("#field", "wheelchair: bool = False"), ("#field", "tags: tuple[str, ...] = ()")],
-    "a new member of an enum": [("#member", 'VOUCHER = "voucher"')],
+    "a new enum value": [("#member", 'VOUCHER = "voucher"')],
     "a new subclass": [("#subclass", "#record\nclass Reduced(Booking):\n    percent: int = 0")],
-    "another name or module for a class of values": [("Booking", "Reservation"), ("Method", "Means"), ("Visit", "Stay")],
+    "renaming or moving the class of an object": [("Booking", "Reservation"), ("Method", "Means"), ("Visit", "Stay")],
     "another name for the replicated class": [("class App(", "class Venue(")],
 }
 """The rows that allow a change, each with its possible edits. Later rows rename what earlier ones add."""
