@@ -63,25 +63,25 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     api_batch_linger_ms: float = 0
     """How long a write may wait for other writes to share its batch. With 0, it does not wait."""
     replication_linger_ms: int = 8
-    """Under a high rate of writes, a follower that is not needed for the quorum gets one combined
-    request in this interval. If a faster follower stalls, the writes in progress wait up to this
+    """Under heavy load, followers that the quorum does not need get only one combined request per
+    interval. If a faster follower stalls, the writes in progress wait up to this
     much longer. With 0, every node gets every batch at once.
     """
     busy_poll_us: int = 100
-    """While single writes follow each other, the event loop polls for this long after each step
-    before it sleeps. This trades CPU time for lower latency. With 0, the loop never polls.
+    """While writes arrive one at a time, the event loop busy-polls for this long before it
+    sleeps. This trades CPU time for lower latency. With 0, the loop never polls.
     """
     replication_lag_threshold: int = 5000
     """A node that lags by more entries than this cannot become a voter or the target of a
     leadership transfer.
     """
     snapshot_logs_since_last: int = 5000
-    """A snapshot is taken after this many entries, or only on request with 0. Snapshots use at most
+    """A snapshot is taken after this many entries; 0 disables automatic snapshots. Snapshots use at most
     5 % of the time, so a large state that changes quickly gets fewer snapshots.
     """
     snapshot_log_bytes_since_last: int = 64 * 1024 * 1024
-    """A snapshot is also taken after this many bytes of log, or after the size of the last snapshot
-    if that is larger.
+    """A snapshot is also taken once the new log entries reach both this size and that of the last
+    snapshot.
     """
     snapshot_max_chunk_size_bytes: int = 1024 * 1024
     """The most bytes of a snapshot in one message."""
@@ -96,8 +96,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     little needs no snapshot.
     """
     max_in_snapshot_log_bytes_to_keep: int = 64 * 1024 * 1024
-    """The log keeps at most this many bytes of such entries, or the size of the snapshot if that is
-    larger.
+    """The size limit for kept entries that the snapshot covers. If the snapshot is larger, its size
+    is the limit.
     """
     purge_batch_size: int = 1
     """The smallest number of entries that a purge removes."""

@@ -25,16 +25,16 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "advertise.management": Setting("URL at which clients and nodes reach the endpoint.", "the same as listen.management"),
     "advertise.raft": Setting("host:port at which the other nodes reach this one.", "the same as listen.raft"),
     "bootstrap.members.ID.management": Setting(
-        "URL of the initial member ID. It is read only while data_dir is empty. The members then form the cluster without `raftctl init`."
+        "URL of this initial member. It is read only while data_dir is empty. The members then form the cluster without `raftctl init`."
     ),
-    "bootstrap.members.ID.raft": Setting("host:port of the initial member ID. It must be the same on all initial members."),
+    "bootstrap.members.ID.raft": Setting("host:port of this initial member. It must be the same on all initial members."),
     "storage.snapshots_to_keep": Setting(
         "How many snapshots stay on the disk. Only the newest is ever used. Above 1, each snapshot is a full copy of the "
         "data instead of a checkpoint.",
         "1",
     ),
     "storage.scrub_interval_s": Setting(
-        "The whole state is read and compared with the other nodes at least this often. A small state is compared sooner. 0 means never.",
+        "The whole state is read and compared with the other nodes at least this often. A small state is compared more often. 0 means never.",
         "86400",
     ),
     "state_machine.kind": Setting(

@@ -104,7 +104,7 @@ LIMITS: Final = {
         (
             "TLS handshakes in progress from one address",
             "2 at first, and up to 32 as handshakes succeed",
-            "Further handshakes wait, so that a crowd of clients causes no election.",
+            "Further handshakes wait, so that a burst of clients cannot cause an election.",
         ),
         ("duration of a TLS handshake", "10 s for a client, 2 s for a node", "The node closes the connection."),
     ],
@@ -123,7 +123,7 @@ LIMITS: Final = {
         ),
         (
             "watches",
-            "about a tenth of a member's time, and one connection each",
+            "one connection each; together, about 10 % of a member's time",
             "Changes arrive later. A connection beyond the node's limit is refused.",
         ),
         (
@@ -131,7 +131,7 @@ LIMITS: Final = {
             f"{state.SESSIONS_MAX:,}",
             (
                 "The least recently used session is dropped, and its process opens another. "
-                "A call raises `OutcomeUnknown` only if the process was retrying it at that moment. "
+                "Only a call that was being retried at that moment raises `OutcomeUnknown`. "
                 "A session keeps the result of a call for 11 to 22 minutes."
             ),
         ),

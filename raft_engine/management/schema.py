@@ -294,8 +294,8 @@ class BarrierRequest(Mutation, frozen=True, kw_only=True):
 
 
 class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One run of a node's engine: incarnation, number of the process start, and number of the
-    engine start in that process.
+    """One run of a node's engine: the incarnation, the count of process starts, and the count
+    of engine starts in that process.
     """
 
     incarnation: Name
@@ -409,8 +409,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
-        continues: After a recovery, the last entry that was kept of each replaced cluster, by cluster id.
-        run: The runbook that is in progress or has stopped, as far as this node has applied the log.
+        continues: After a recovery, the last entry kept from each replaced cluster, by cluster id.
+        run: The running or interrupted runbook, as far as this node knows.
         out_of_service: The reason why the node serves no reads or writes although it votes.
             The field is null if the node serves.
         scrub: The result of the last scrub. The field is null before the first scrub.
@@ -419,8 +419,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store has none.
         deployment: How the node is run, so that a client can print commands that fit its machine.
-        waiting_ms: On the leader, how long the oldest entry that each member has not stored has
-            waited. For the leader itself, a committed entry waits until it is applied.
+        waiting_ms: On the leader, the age of the oldest entry that each member has yet to store.
+            The leader's own value also covers committed entries not yet applied.
         stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
             the leader itself while it is out of service.
     """
@@ -650,7 +650,7 @@ class WriteReply(msgspec.Struct, frozen=True):
 
 
 class DeletionReply(msgspec.Struct, frozen=True):
-    """The result of deleting a part of a prefix. `kept_base64` lists the keys that are newer than
+    """The result of deleting one batch of keys. `kept_base64` lists the keys that are newer than
     `upto_revision`. Pass `next_base64` as `after_base64` until it is null. A repeated request does no harm.
     """
 
@@ -682,7 +682,7 @@ class KeyValueList(msgspec.Struct, frozen=True):
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """RFC 9457, with a stable `code` for programs and a `hint` for people. `hint_steps` has
-    the same hint with its commands as argument lists. `present_code`: the better name of a deprecated `code`.
+    the same hint with its commands as argument lists. If `code` is deprecated, `present_code` is its new name.
     """
 
     type: str

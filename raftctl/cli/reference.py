@@ -31,7 +31,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", "Every trigger, `purge-log` too, works with and without this word.", ""]
+                yield from [f"### {name}", "", "The word `trigger` is optional, also before `purge-log`.", ""]
             if name == "explain":
                 yield from _explain(command)
             else:
@@ -68,7 +68,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "## Common options",
         "",
         "Every command accepts these options, before or after its name, and ignores those that do not apply.",
-        "If a command lists `--timeout`, that option has another default or meaning there.",
+        "`--timeout` is listed again wherever its default or meaning differs.",
         "Name a node with `--node`. If a command has no other arguments, the node can also be its argument:",
         "`drain 3` and `drain --node 3` are the same.",
     ]

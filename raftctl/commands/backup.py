@@ -68,7 +68,7 @@ def save(
     node: Annotated[int | None, node_option("Node to back up; default: an up-to-date follower.")] = None,
     keep: Annotated[int | None, option("--keep N", "Keep only the latest N backups in DIR.", min=1)] = None,
     keep_within: Annotated[
-        str | None, option("--keep-within TIME", "Delete backups older than TIME, but never the N latest that --keep keeps.")
+        str | None, option("--keep-within TIME", "Delete backups older than TIME, except those that --keep protects.")
     ] = None,
     forget: Annotated[
         str | None, option("--forget CLUSTER-ID", "Also delete the backups of this earlier cluster in DIR.")

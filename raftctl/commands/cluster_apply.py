@@ -36,7 +36,7 @@ def apply(
     """Install or update the nodes on their machines, over ssh.
 
     Each machine gets its settings, certificates and tokens, and runs its node under systemd. A new cluster is
-    formed. Nodes that need a restart get it one at a time. The command may be repeated.
+    initialised. Where necessary, nodes restart one at a time. The command may be repeated.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

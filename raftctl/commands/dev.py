@@ -37,7 +37,7 @@ def up(
     nodes: Annotated[int, option("--nodes N", "Number of nodes.", min=1, max=9)] = 3,
     directory: DirOption = None,
     base_port: Annotated[
-        int, option("--base-port PORT", "HTTP port of node 1. Other nodes count up; raft ports are 100 higher.")
+        int, option("--base-port PORT", "HTTP port of node 1. Each further node adds 1; raft ports are 100 higher.")
     ] = 9101,
     tls: Annotated[bool, option("--tls", "Create certificates, and require TLS.")] = False,
 ) -> None:

@@ -52,7 +52,7 @@ def drain(
 
 
 def start_engine(session: Session, node: NodeArgument) -> None:
-    """Start the engine of a node whose process runs and whose engine is stopped."""
+    """Start the stopped engine inside a node's running process."""
     observed = session.observe(full_timeout_for=[node])
     perform(session, [triggers.start_engine(session, observed, node, current_run(session, observed))])
 

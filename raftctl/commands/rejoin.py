@@ -46,8 +46,8 @@ def rejoin_node(
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    A healthy or damaged node keeps its vote. A node with an empty or outdated directory is admitted anew.
-    The leader's data is compared with another voter's first, and with the node's at the end.
+    A healthy or damaged node keeps its vote. A node with an empty or outdated directory joins as a new server.
+    The leader's data is first checked against another voter. The rebuilt node is verified too.
     The command is safe to repeat, and finishes a run that was killed.
     It needs the role admin.
     """

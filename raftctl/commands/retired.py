@@ -45,7 +45,7 @@ def remove(
     """Delete retired data.
 
     Refused while a run is unfinished, or a voter is down. Data that may be the only copy of a
-    write is never deleted. Exit code 10 if a node was left out.
+    write is never deleted. The exit code is 10 if a node was skipped.
     """
     observed = session.observe_with_leader()
     found, is_whole = _found(session, observed, node)

@@ -44,8 +44,8 @@ def support_bundle(
     """Collect status, doctor, history, settings and metrics in an archive.
 
     The archive has no tokens, private keys or stored values. It does have addresses, client names, and
-    the texts given with --reason. Anything that cannot be collected is listed here and in
-    manifest.json.
+    the texts given with --reason. Anything that cannot be collected is listed in the output
+    and in manifest.json.
     """
     folder = f"raftctl-support-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")

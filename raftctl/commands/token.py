@@ -124,8 +124,8 @@ def _row(line: TokenLine) -> _Row:
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """List every token and client certificate, with the id that revokes it.
 
-    The list comes from certs/tokens. If that file is missing, or with --context or --endpoint, it comes
-    from the nodes. Nodes never reveal a token's hash, so a token's id is shown only for nodes whose
+    The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing, or with
+    --context or --endpoint. Nodes never reveal a token's hash, so a token's id is shown only for nodes whose
     tokens file equals the local one. A certificate's expiry is shown if certs/ has that certificate.
     """
     asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
@@ -190,8 +190,8 @@ def revoke(
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.
 
-    A name selects all credentials of that owner. The credentials stay valid until every node has the
-    file: see cluster apply.
+    A name selects all credentials of that owner. The credentials stay valid until cluster apply delivers
+    the file to every node.
     """
     folder = folder_at(session, directory)
     with folder.together():

@@ -22,7 +22,7 @@ def digest(
         int | None,
         option(
             "--at INDEX",
-            "Log index of the entry that an earlier comparison used as its marker; default: compare the current data.",
+            "Log index of an earlier comparison; default: compare the current data.",
             min=1,
         ),
     ] = None,

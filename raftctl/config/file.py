@@ -32,21 +32,21 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     driver: str = "http"
     """`http`, `ssh`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
     stop: str | None = None
-    """Command that stops the node; for `driver = "command"`, like the next three."""
+    """Command that stops the node. These commands need `driver = "command"`."""
     wipe: str | None = None
-    """Command that wipes it."""
+    """Command that wipes the node."""
     restore: str | None = None
     """Command that undoes the wipe. Without it, a wipe cannot be undone."""
     start: str | None = None
-    """Command that starts it."""
+    """Command that starts the node."""
     load: str | None = None
-    """On etcd: command that replaces its data with the tar file on standard input, for a restore."""
+    """On etcd: command that replaces the member's data with the tar file on standard input, for a restore."""
     check: str | None = None
-    """Command that changes nothing, and fails if the other commands would. It runs before the first change."""
+    """Read-only command that tests whether the other commands can work. It runs before the first change."""
     time_limit: str | None = None
     """Time limit of each of these commands; default 5m."""
     member: str | None = None
-    """Name of the member of etcd that has this number; raftctl writes it."""
+    """The etcd member's name, which raftctl fills in."""
 
 
 class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
@@ -79,14 +79,14 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     output: str | None = None
     """`table`, `wide`, `json`, `jsonl` or `name`."""
     backup_max_age: str | None = None
-    """`raftctl health` reports a problem if the last backup is older than this, such as `26h`, or missing."""
+    """`raftctl health` reports a problem if the last backup is missing or older than this, such as `26h`."""
     sandbox: str | None = None
     """Directory of the nodes that `raftctl dev up` started."""
     manifest: str | None = None
-    """kubeadm's static pod of etcd, for the driver `kubeadm`; it names the data directory."""
+    """Path of etcd's static pod manifest, for the driver `kubeadm`; it names the data directory."""
     driver: str | None = None
-    """Driver of each node that has no table of its own: `http` (default), `ssh`, `local` or `manual`. On etcd, it
-    also applies to a node whose table has the default driver.
+    """Driver of each node that `nodes` does not list: `http` (default), `ssh`, `local` or `manual`. On etcd, it
+    also overrides the default driver that raftctl wrote into `nodes`.
     """
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id: the next table."""

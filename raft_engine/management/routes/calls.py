@@ -43,8 +43,8 @@ _ANY_CALL: Final = (
 
 
 class CommandRequest(Mutation, frozen=True, kw_only=True):
-    """`data`: the data of the entry: a command, the same with a session and a number, or the
-    request for a session. `version`: that of the command's encoding, if it is not plain.
+    """`data` is an encoded command, optionally with a session and sequence number, or a request
+    to open a session. `version` is the encoding's version, omitted for plain calls.
     """
 
     data: bytes
@@ -52,8 +52,8 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
-    """`data`: the encoded query. While its encoded result is `unless`, the reply is held back for
-    up to `watch_ms`. Above 4 KiB, `unless` may be the SHA-256 of the result. `version`: as for a command.
+    """`data`: the encoded query. The node waits up to `watch_ms` for a result that differs from
+    `unless`. For a result above 4 KiB, `unless` may be its SHA-256. `version`: as for a command.
     """
 
     data: bytes

@@ -54,7 +54,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
 @routes.add(
     "GET /v1/digest",
     Role.READ,
-    "SHA-256 of the state machine: now, or at an index marked by a barrier with digest.",
+    "SHA-256 of the state machine: now, or at a barrier that had `digest` set.",
     query=("at", "wait"),
     replies={200: schema.DigestReply},
     codes=("digest_not_available", "timed_out"),

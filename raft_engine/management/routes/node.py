@@ -53,7 +53,7 @@ async def start_raft(call: Call) -> Reply:
 @routes.add(
     "POST /v1/node/wipe",
     Role.ADMIN,
-    "Retire log, snapshots and state machine and keep the vote. Only while the engine is stopped.",
+    "Move the log, snapshots and state machine aside, keeping the vote. Only while the engine is stopped.",
     replies={200: schema.WipeReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
@@ -134,7 +134,7 @@ async def list_retired(call: Call) -> Reply:
 @routes.add(
     "POST /v1/node/remove-retired",
     Role.ADMIN,
-    "Delete retired data, unless it may be the only copy of a write or, without discard, an undo may need it.",
+    "Delete retired data, unless it may be a write's only copy. If an undo may need it, pass `discard`.",
     replies={200: schema.ActionReply},
     codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )

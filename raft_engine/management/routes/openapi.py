@@ -44,7 +44,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "wait": "How long to wait for the effect: 500ms, 5s, 2m or 0. The default is 5s, or 0 for a long poll.",
     "forward": "With `redirect`, a node that does not lead replies 307 with the leader's address.",
     "expect": 'The same as `expect` in the body, as JSON, for clients that send no body: {"term":7}.',
-    "at": "Index of the entry that marked the digest (POST /v1/barrier with digest).",
+    "at": "Log index that POST /v1/barrier returned with `digest` set.",
     "consistency": "linearizable (default), lease or stale.",
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",
     "prefix": "Only keys that begin with this prefix.",

@@ -78,8 +78,8 @@ def exposition(context: Context, counts: Counts) -> str:
     _service(metrics, node.comparison, page)
     for pointer in ("last_log", "committed", "applied", "snapshot", "purged"):
         index = getattr(metrics, pointer).index
-        page.gauge(f"raft_{pointer}_index", f"Index of the {pointer.replace('_', ' ')} entry.", index)
-    page.gauge("raft_boot_count", "Starts of this data directory.", node.boot_count)
+        page.gauge(f"raft_{pointer}_index", f"Index of the last {pointer.removeprefix('last_')} entry.", index)
+    page.gauge("raft_boot_count", "Times the node has started on this data directory.", node.boot_count)
     page.gauge("raft_voters", "Voters of the effective membership.", len(membership.voter_ids()))
     page.gauge("raft_learners", "Learners of the effective membership.", len(membership.learners))
     page.gauge("raft_data_free_bytes", "Free space of the data directory's file system.", counts.free_bytes)
@@ -116,7 +116,7 @@ def _consensus(metrics: RaftMetrics, page: _Page) -> None:
     vote, effective = metrics.vote, metrics.membership
     page.gauge("raft_vote_term", "Term of the vote.", vote.term)
     page.gauge("raft_vote_for", "Id of the node that the vote was given to, or 0.", vote.node_id)
-    text = "1 if the node that was voted for is known to be the leader of the term."
+    text = "1 if this node voted for the known leader of the term."
     page.gauge("raft_vote_committed", text, vote.committed)
     page.gauge("raft_membership_log_index", "Index of the entry that set the effective membership.", effective.log_id.index)
     is_committed = effective == metrics.committed_membership
@@ -146,7 +146,7 @@ def _members(metrics: RaftMetrics, page: _Page) -> None:
     armed: dict[int, float] = {node: one.revert_armed_ms is not None for node, one in targets}
     gauges("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
     waits = {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()}
-    gauges("raft_member_waiting_seconds", "How long an entry has waited for the target, which may be the leader.", waits)
+    gauges("raft_member_waiting_seconds", "Age of the target's oldest pending entry. The target may be the leader.", waits)
     stalled = {node: node in metrics.stalled_members for node in waits}
     gauges("raft_member_stalled", "1 if the leader finds that the target makes no progress.", stalled)
 
@@ -155,7 +155,7 @@ def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> 
     page.gauge("raft_recovering", "1 if the node was wiped and has not caught up yet.", metrics.recovery is not None)
     is_out = bool(metrics.out_of_service)
     page.gauge("raft_out_of_service", "1 if the state machine is damaged or not verified, so the node only votes.", is_out)
-    text = "When the state was last read without an error, or 0 if not since the engine started."
+    text = "Time of the last clean scrub; 0 if there was none since the engine started."
     page.gauge("raft_scrub_timestamp_seconds", text, 0 if compared is None else round(compared.finished_at))
     equal = 0 if compared is None else len(compared.equal)
     page.gauge("raft_scrub_equal_voters", "Other voters that had the same state in the last scrub.", equal)
@@ -208,13 +208,13 @@ def _counters(counters: Counters, page: _Page) -> None:
     counter("writes", "Client writes, accepted or refused.", counters.writes)
     counter("append_batches", "Batches handed to the log.", counters.append_batches)
     counter("appended_entries", "Entries handed to the log.", counters.appended_entries)
-    counter("replicate_requests", "Requests with entries sent.", counters.replicate_requests)
+    counter("replicate_requests", "Sent requests that carried entries.", counters.replicate_requests)
     counter("replicated_entries", "Entries sent.", counters.replicated_entries)
     counter("apply_batches", "Batches applied.", counters.apply_batches)
     counter("applied_entries", "Entries applied.", counters.applied_entries)
     counter("snapshot_sent_bytes", "Bytes of snapshots sent.", counters.snapshot_bytes_sent)
     sent = sorted((name, counters.messages.get(kind, 0)) for kind, name in _MESSAGES.items())
-    page.counters("raft_messages_sent_total", "Messages without entries sent.", [({"kind": k}, n) for k, n in sent])
+    page.counters("raft_messages_sent_total", "Sent messages that carried no entries.", [({"kind": k}, n) for k, n in sent])
     reports = sorted((dict.fromkeys(_EVENTS, 0) | counters.reports).items())
     page.counters("raft_reports_total", "Events of the engine, as in its log.", [({"event": e}, n) for e, n in reports])
 

@@ -49,7 +49,7 @@ async def metrics_text(call: Call) -> Reply:
 @routes.add(
     "GET /v1/status",
     Role.MONITOR,
-    "The status of this node. With since and wait, the reply follows when it changes; 304 if it does not.",
+    "The status of this node. With `since` and `wait`, it waits for a change, and replies 304 on timeout.",
     query=("since", "wait"),
     default_wait_s=0.0,
     replies={200: schema.Status, 304: ""},
@@ -90,7 +90,7 @@ def _known_etag(call: Call) -> str | None:
 @routes.add(
     "GET /v1/cluster",
     Role.MONITOR,
-    "The status of every member, which this node fetches over the raft addresses, and the state of the quorum.",
+    "The state of the quorum, and every member's status, fetched over the Raft ports.",
     replies={200: schema.Cluster},
 )
 async def cluster(call: Call) -> Reply:

@@ -57,7 +57,7 @@ async def snapshot(call: Call) -> Reply:
 @routes.action(
     "POST /v1/trigger/purge-log",
     Role.ADMIN,
-    "Purge log entries up to `upto`, inclusive, as far as the snapshot covers them; effective has upto and freed_bytes.",
+    "Purge log entries up to `upto`, inclusive, as far as the snapshot covers them. `effective` reports `upto` and `freed_bytes`.",
     codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
@@ -105,7 +105,7 @@ async def allow_next_revert(call: Call, body: schema.AllowNextRevertRequest) -> 
 @routes.action(
     "POST /v1/init",
     Role.ADMIN,
-    "Form the cluster with its initial members. With `abort`, discard a preparation that was never started.",
+    "Form the cluster with its initial members. With `abort`, cancel an init that never completed.",
     codes=(
         "already_initialized",
         "not_in_members",
