@@ -18,6 +18,7 @@ from raft_engine.config import Config
 from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.recipes.endpoints import Access
 from raft_engine.recipes.remote import Machine, connected
+from raft_engine.recipes.watching import watch
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
 from raft_engine.service.settings import Arguments
@@ -25,7 +26,7 @@ from raft_engine.service.state_machine import MachineSource
 from raft_engine.service.sync_handle import SyncRaft
 from raft_engine.types.membership import NodeAddress
 
-__all__ = ["SyncRaft", "connect", "open_raft"]
+__all__ = ["SyncRaft", "connect", "open_raft", "watch"]
 
 
 def open_raft(

@@ -25,7 +25,8 @@ change an attribute that the receiving member's version of the class lacks. An e
 then frames with one value.
 
 A query has no program id. If it has the word `columns` in that place, its result may have the form of
-values/columns.py. Members that lack this form ignore the word.
+values/columns.py. With the word `watched`, a lease counts as expired only once the log says so.
+Members before 0.5.0 ignore both words.
 """
 
 from __future__ import annotations
@@ -73,6 +74,7 @@ from raft_engine.types.reply import Reply
 EXACT_MARK: Final = MARK + bytes([RECORDED])
 """The first bytes of a call or a result in the exact encoding."""
 WANTS_COLUMNS: Final = "columns"
+WATCHED: Final = "watched"
 
 
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
@@ -83,7 +85,7 @@ class ExactCall(msgspec.Struct, frozen=True, array_like=True):
         now_ms: The wall clock of the member that wrote the entry. In a query, this is 0 or a random
             ticket (see slow_queries.py).
         program: The id of that member's program, which the arguments are known to fit. In a query,
-            this is empty or `WANTS_COLUMNS`.
+            this is empty, `WANTS_COLUMNS` or `WATCHED`.
         wants_plain: Whether the caller reads only plain results.
         without: The attributes of that program which another member lacks.
     """
@@ -255,7 +257,8 @@ class Codec:
         if not data.startswith(EXACT_MARK):
             return method.decode_plain_result(data)
         (result,) = scalars_in(data[len(EXACT_MARK) :]) or self._read_result(method, data[len(EXACT_MARK) :])
-        if not (is_own and isinstance(method, Command)):
+        is_conformed = is_own if isinstance(method, Command) else method.is_built_in and _is_flat(result)
+        if not is_conformed:
             with suppress(RecursionError):
                 return conformed(result, method.types.get("return", Any), Role.RESULT)
         return result
@@ -272,6 +275,11 @@ class Codec:
             (result,) = ColumnReader(_NO_CLASSES).read([data])
             return self._read_result(method, self.encode_result(result)[len(EXACT_MARK) :])
         return values
+
+
+def _is_flat(result: Any) -> bool:
+    """Return whether a result is a scalar, or a list or tuple of scalars. No built-in query converts such a result."""
+    return SCALARS.issuperset(map(type, result)) if type(result) in (list, tuple) else type(result) in SCALARS
 
 
 def _written(writer: Writer, result: object) -> bytes:
@@ -291,8 +299,8 @@ class Request:
         """Encode the call.
 
         Args:
-            form: `WANTS_COLUMNS` for a query that runs once. A watch compares the bytes of results,
-                so it needs the form that members of all versions have.
+            form: `WANTS_COLUMNS` for a query that runs once, or `WATCHED`. A watch compares the bytes of
+                results, so it needs the form that members of all versions have.
 
         Raises:
             Rejected: An argument does not fit its annotation.

@@ -73,6 +73,8 @@ class Leases:
     def __init__(self) -> None:
         self.now: Callable[[], float] = time.monotonic
         self.recorded = Recorded()
+        self.ignores_clock = False
+        """Whether `is_over` uses only the recorded ages, on which all nodes agree. True while a watched query runs."""
         self._born: dict[int, float] = {}
         """For each `changed`, the latest moment at which the lease can have begun."""
         self._noted_at = 0.0
@@ -88,7 +90,7 @@ class Leases:
         return int((now - self._born.setdefault(changed, now)) * 1000)
 
     def is_over(self, changed: int, ttl_ms: int) -> bool:
-        return self.age_ms(changed) >= ttl_ms
+        return (self.recorded.ages.get(changed, 0) if self.ignores_clock else self.age_ms(changed)) >= ttl_ms
 
     def due_note(self, leases: Iterable[Lease]) -> TimeNote | None:
         """Return the note that should be written now, if any. Leases that are not in `leases` are

@@ -67,7 +67,7 @@ from raft_engine.recipes.calls import (
     query,
 )
 from raft_engine.recipes.clock import RESET, TimeReset, not_ahead
-from raft_engine.recipes.codec import WANTS_COLUMNS, Codec, ExactCall, Request, decode_any_call
+from raft_engine.recipes.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.replaying import Replay
@@ -351,12 +351,16 @@ class Replicated(ServedMachine):
             )
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
+        leases = self.raft_state.leases
         try:
+            leases.ignores_clock = isinstance(call, ExactCall) and call.program == WATCHED and self.raft_state.is_recorded
             run = functools.partial(what.run, typed=typed)
             result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             return self._raft_failure(error) or Failure(cast("Exception", error))
+        finally:
+            leases.ignores_clock = False
 
     def _raft_encoded(self, result: object, call: Call | ExactCall) -> bytes:
         """Encode a query's result. If the exact form cannot hold the result, try the plain form."""

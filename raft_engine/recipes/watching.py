@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Self, cast, overload
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
 from raft_engine.recipes.calls import Query
-from raft_engine.recipes.codec import Request
+from raft_engine.recipes.codec import WATCHED, Request
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.member import decoding
 from raft_engine.recipes.queues import SharedQueue
@@ -41,7 +41,8 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     The query runs again only after an entry was applied, so it must depend on the state alone.
     Members before 0.5.0 answer a watch too, but they also run its query while nothing is written,
     and send a value of more than 4 KiB again every second.
-    Each member times a lock itself, so after a change of member an expired holder may briefly reappear.
+    A lock appears as expired once the leader has recorded that, usually within half a second. With
+    members before 0.5.0, or with plain calls, an expired holder may briefly reappear.
     To follow the leader, use `Raft.leader_changes`.
 
     Args:
@@ -69,11 +70,12 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     }
     if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
         app = cast("Any", read.func).__self__
-        request = Request(app.raft_codec, query, query.arguments(app, read.args[1:] + args, read.keywords | kwargs))
+        arguments = query.arguments(app, read.args[1:] + args, read.keywords | kwargs)
+        request = Request(app.raft_codec, query, arguments, WATCHED)
     elif query := queries.get(getattr(read, "__func__", None)):
         app, arguments = read.__self__._shared, inspect.signature(read).bind(*args, **kwargs).arguments
         default = arguments.pop("default", None)
-        request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments})
+        request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
         if query is Shared._dict_get:
             request.then = lambda found: found[0] if found else default
     else:

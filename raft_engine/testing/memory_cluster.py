@@ -14,7 +14,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.recipes.admission import entry_for
 from raft_engine.recipes.announcing import TIME_NOTE, due_entries, entry_of
 from raft_engine.recipes.calls import Failure, as_reply, reply_to_command
-from raft_engine.recipes.codec import Request
+from raft_engine.recipes.codec import WATCHED, Request, decode_any_call
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.state import detached
 from raft_engine.recipes.styles import Awaited
@@ -183,6 +183,8 @@ class MemoryClient:
             if unless is not None:
                 await self.style.sleep(min(wait_s, WATCH_S))
             with self._cluster.guard:
+                if getattr(decode_any_call(request.data), "program", "") == WATCHED:
+                    self._cluster.note_time(self._node)
                 return as_reply(self._cluster.nodes[self._node].raft_outcome(request.data))
 
         return self.style.run(watch())

@@ -42,6 +42,16 @@ def test_a_lease_that_is_recorded_as_expired_needs_no_more_notes(clock, leases):
     assert note_after(60, clock, leases, SHORT) is None
 
 
+def test_without_the_clock_a_lease_is_over_only_after_a_note(clock, leases):
+    shortest = (3, 1)
+    note = note_after(1, clock, leases, shortest)
+    assert leases.is_over(*shortest)
+    leases.ignores_clock = True
+    assert not leases.is_over(*shortest)
+    leases.apply(note, 10, [shortest])
+    assert leases.is_over(*shortest)
+
+
 def test_a_note_also_ages_the_recorded_leases_that_it_does_not_name(clock, leases):
     leases.apply(note_after(30, clock, leases, LONG), 10, [LONG])
     note = note_after(4, clock, leases, LONG, SHORT)

@@ -22,7 +22,8 @@ from raft_engine.recipes import LockInfo, remote, watching
 from raft_engine.recipes.calls import NoSuchCall, NotYetSupported
 from raft_engine.recipes.endpoints import Endpoints
 from raft_engine.service import query_watch
-from raft_engine.testing.replicated import in_memory
+from raft_engine.testing.memory_cluster import MemoryCluster
+from raft_engine.testing.replicated import Clock, in_memory
 from raft_engine.types.reply import Reply
 from tests.core.builder import at
 from tests.polling import DEADLINE_S, until
@@ -319,11 +320,38 @@ async def test_many_watches_all_get_their_turn_and_leave_room_for_calls(one):
 
 @slow
 async def test_the_expiry_of_a_lock_is_a_change(one):
-    _, shop, _ = one
-    await shop.lock_queue("nightly", "dead.1", 500, 0)
-    async for info in watch(shop.lock("nightly").inspect):
-        if info.holder is None:
-            break
+    services, shop, _ = one
+    await shop.lock_queue("nightly", "dead.1", 3_600_000, 0)
+    changes = watch(shop.lock("nightly").inspect)
+    assert "dead.1" == (await anext(changes)).holder
+    step = await waiting_step(changes, services)
+    services.rafts[1].state_machine.raft_state.leases.now = lambda: time.monotonic() + 3600
+    assert LockInfo(None, 0, ()) == await step
+
+
+def test_an_expired_holder_does_not_reappear_at_a_member_that_counts_from_later():
+    cluster = MemoryCluster({1: Shop, 2: Shop})
+    shop = cluster.client(Shop)
+    for owner, ttl_ms in (("dead.1", 1000), ("dead.2", 1000), ("next.1", 60_000)):
+        shop._lock_wait("nightly", owner, ttl_ms, 0)
+    cluster.clock.advance(1)
+    cluster.restart(2, Shop, None)
+    request = watch(shop.lock("nightly").inspect)._request
+
+    def seen():
+        return [request.finish(member.raft_query(request.data)) for member in cluster.nodes.values()]
+
+    assert [("dead.1", ("dead.2", "next.1"))] * 2 == [(info.holder, info.waiting) for info in seen()]
+    expired = shop.look(lambda it: it.lock("nightly").inspect())
+    cluster.note_time(1)
+    assert [LockInfo(None, 0, ("next.1",))] * 3 == [expired, *seen()]
+
+
+def test_a_watched_lock_expires_in_memory():
+    shop = in_memory(Shop, clock := Clock())
+    shop.lock_queue("nightly", "dead.1", 1000, 0)
+    clock.advance(1)
+    assert LockInfo(None, 0, ()) == next(sync.watch(shop.lock("nightly").inspect))
 
 
 @slow
