@@ -143,13 +143,16 @@ class _Connection(http.client.HTTPConnection):
         for name, value in (*headers.items(), ("content-length", str(len(body)))):
             self.putheader(name, value)
         self.endheaders()
-        self.sock.settimeout(reply_s)
+        if self.sock.gettimeout() != reply_s:  # setting it is a system call
+            self.sock.settimeout(reply_s)
         data = self._head + body
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):  # a server may refuse before it has read everything
             for start in range(0, len(data), SEND_BYTES):  # each part has the time limit, for the sake of slow links
                 self.sock.sendall(data[start : start + SEND_BYTES])
         with self.getresponse() as response:
             content = response.read()
-        if response.headers.get("content-encoding") in {"gzip", "deflate"}:  # a proxy may compress without being asked
+        if response.status < 200:  # the next request on this connection would get the final response to this one
+            raise http.client.HTTPException(f"HTTP {response.status} is not supported; switch it off in the proxy")
+        if response.headers.get("content-encoding", "").lower() in {"gzip", "deflate"}:  # a proxy may compress unasked
             content = zlib.decompress(content, zlib.MAX_WBITS | 32)  # 32 accepts both formats
         return Response(response.status, content, *map(response.headers.get, RAFT_HEADERS))

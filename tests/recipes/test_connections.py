@@ -124,6 +124,21 @@ def test_a_compressed_and_chunked_response_is_read(server, post):
     assert post(server.url, b"%b%x\r\n%b\r\n0\r\n\r\n" % (head, len(data), data)).content == b"ok"
 
 
+@pytest.mark.parametrize("post", [BLOCKING], indirect=True)
+def test_the_name_of_a_compression_may_have_capitals(server, post):
+    assert (
+        post(server.url, b"HTTP/1.0 200 OK\r\nContent-Encoding: GZIP\r\n\r\n%bclose" % gzip.compress(b"ok")).content == b"ok"
+    )
+
+
+@pytest.mark.parametrize("post", [BLOCKING], indirect=True)
+def test_a_connection_that_still_owes_a_final_response_is_not_used_again(server, post):
+    with pytest.raises(NoResponseError, match="103"):
+        post(server.url, b"HTTP/1.1 103 Early Hints\r\n\r\n")
+    post(server.url)
+    assert len({*server.seen}) == 2
+
+
 def test_a_connection_that_the_server_has_closed_costs_no_error(server, post):
     post(server.url)
     server.seen[0].connection.shutdown(socket.SHUT_WR)
