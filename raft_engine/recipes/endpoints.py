@@ -69,6 +69,8 @@ _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "session_expired": SessionExpired,
 }
 """The refusals that every member would give, so that trying another member is pointless."""
+_LASTING: Final = (AccessDenied, ConfigError, TransportError)
+"""The errors that a retry at the same URL cannot cure."""
 _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
@@ -292,10 +294,9 @@ class Endpoints:
             self._failed = {}
             raise
         except RaftError as error:
-            is_lasting = isinstance(error, AccessDenied | ConfigError | TransportError)
-            self._leave(link, url, at, error if is_lasting else None)
+            self._leave(link, url, at, error)
             self._raise_if_refused()
-            if is_lasting:
+            if isinstance(error, _LASTING):
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
         self._failed, self.last_failure = {}, ""
@@ -304,15 +305,16 @@ class Endpoints:
         self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
 
-    def _leave(self, link: _Link, url: str, at: int, lasting: RaftError | None) -> None:
+    def _leave(self, link: _Link, url: str, at: int, error: RaftError) -> None:
         """Avoid a URL that has failed. `at` is the position in the URLs at which the request began."""
-        self._leader.leave(url)
+        failure = error.__cause__
+        self._leader.leave(url, hangs=isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError))
         if url == self._urls[at]:
             self._at = (at + 1) % len(self._urls)
         if link.stamps != self._access.stamps():  # a token or certificate was renewed
             self._link, self._failed = None, {}
-        elif lasting is not None:
-            self._failed[url] = lasting
+        elif isinstance(error, _LASTING):
+            self._failed[url] = error
 
     def _status(self, link: _Link, url: str) -> Response:
         return BLOCKING.run(
@@ -364,7 +366,6 @@ class Endpoints:
                 is_general = why.reason in {"unknown_authority", "no_certificate"} or not why.hint
                 raise TransportError(f"{why.detail}; {hint if is_general else why.hint}") from error
             self.last_failure = f"{url} did not reply: {error}"
-            self._leader.leave(url, hangs=isinstance(error.__cause__, TimeoutError))
             if isinstance(error, NotSentError):
                 self._failed[url] = None
                 detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"

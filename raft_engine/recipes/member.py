@@ -82,10 +82,20 @@ async def _finished(request: Request, outcome: Reply | Failure) -> Any:
     return await decoding(outcome.value if isinstance(outcome, Reply) else b"", lambda: request.finish(outcome, is_own=True))
 
 
-def _may_take_long(machine: Machine, data: bytes) -> bool:
-    """Return whether an encoded query runs code of the application."""
-    query = machine.raft_codec.state.queries.get(decoded(data).name)
-    return query is None or not query.is_built_in or len(data) > LARGE_BYTES
+class _Query:
+    """An encoded query, and what its envelope says about how to run it.
+
+    Raises:
+        Rejected: The data is not a call.
+    """
+
+    def __init__(self, machine: Machine, data: bytes) -> None:
+        call = decoded(data)
+        method = machine.raft_codec.state.queries.get(call.name)
+        self.data = data
+        self.is_timed = call.name in _TIMED
+        self.has_ticket = isinstance(call, ExactCall) and call.now_ms != 0
+        self.may_take_long = method is None or not method.is_built_in or len(data) > LARGE_BYTES
 
 
 def _off_the_loop(machine: Machine, function: Callable[[Any], T]) -> InThread[T]:
@@ -93,7 +103,7 @@ def _off_the_loop(machine: Machine, function: Callable[[Any], T]) -> InThread[T]
     return InThread(function, unless=lambda: machine.raft_codec.state.keeps_plain_calls)
 
 
-async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float = 10) -> Reply | Failure:
+async def _outcome(machine: Machine, raft: ServiceRaft, query: _Query, timeout_s: float = 10) -> Reply | Failure:
     """Run an encoded query linearizably. An application's query runs in a thread, so that
     heartbeats continue.
     """
@@ -101,34 +111,34 @@ async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: 
     members = members_of(raft)
 
     def run(_machine: object) -> Reply | Failure:
-        return machine.raft_outcome(data, members)
+        return machine.raft_outcome(query.data, members)
 
-    return await raft.read(_off_the_loop(machine, run) if _may_take_long(machine, data) else run, timeout_s=timeout_s)
+    return await raft.read(_off_the_loop(machine, run) if query.may_take_long else run, timeout_s=timeout_s)
 
 
 async def _watch(
-    machine: Machine, raft: ServiceRaft, data: bytes, unless: bytes | None, wait_s: float, timeout_s: float = 10
+    machine: Machine, raft: ServiceRaft, query: _Query, unless: bytes | None, wait_s: float, timeout_s: float = 10
 ) -> Reply:
     """Run a query. While its result is `unless`, hold the reply back for up to `wait_s`."""
-    if unless is None or wait_s <= 0 or decoded(data).name in _TIMED:
-        reply, queries = as_reply(await _outcome(machine, raft, data, timeout_s)), raft.queries
+    if unless is None or wait_s <= 0 or query.is_timed:
+        reply, queries = as_reply(await _outcome(machine, raft, query, timeout_s)), raft.queries
         if unless is None or wait_s <= 0 or reply.value != unless:
             return reply
     else:  # the result may be known, or the query may have to pause
         await raft.forwarder.until_readable(timeout_s)
         queries = raft.value_queries
-    may_take_long = _may_take_long(machine, data) and not machine.raft_codec.state.keeps_plain_calls
-    reply = await queries.changed(data, unless, min(wait_s, WATCH_MAX_S), may_take_long)
+    may_take_long = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls
+    reply = await queries.changed(query.data, unless, min(wait_s, WATCH_MAX_S), may_take_long)
     check_in_service(outline_of(raft))
     return reply
 
 
-async def _any_form(request: Request, ask: Callable[[bytes], Coroutine[Any, Any, T]]) -> T:
+async def _any_form(machine: Machine, request: Request, ask: Callable[[_Query], Coroutine[Any, Any, T]]) -> T:
     """Ask a query in the exact form, or in the plain form if the cluster needs that."""
     try:
-        return await ask(request.data)
+        return await ask(_Query(machine, request.data))
     except PlainOnly:
-        return await ask(request.plain())
+        return await ask(_Query(machine, request.plain()))
 
 
 class MemberClient:
@@ -148,7 +158,7 @@ class MemberClient:
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         return self.handle.run(
-            lambda raft: _any_form(request, lambda data: _watch(self._machine, raft, data, unless, wait_s))
+            lambda raft: _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
         )
 
     def call(self, request: Request) -> Any:
@@ -188,7 +198,8 @@ class MemberClient:
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:
-            return await _finished(request, await _any_form(request, lambda data: _outcome(self._machine, raft, data)))
+            outcome = await _any_form(self._machine, request, lambda query: _outcome(self._machine, raft, query))
+            return await _finished(request, outcome)
 
         return self.handle.run(read)
 
@@ -216,11 +227,11 @@ class RemoteCalls:
 
     async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
         with _as_problems():
-            has_ticket = isinstance(call := decoded(data), ExactCall) and call.now_ms
-            if has_ticket and _may_take_long(self._machine, data):
+            query = _Query(self._machine, data)
+            if query.has_ticket and query.may_take_long:
                 members = members_of(self._raft)
                 return await self._slow.reply(data, lambda: as_reply(self._machine.raft_outcome(data, members)), timeout_s)
-            return self._for_client(await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s))
+            return self._for_client(await _watch(self._machine, self._raft, query, unless, watch_s, timeout_s))
 
     async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
         machine, members = self._machine, members_of(self._raft)
@@ -229,7 +240,7 @@ class RemoteCalls:
             return [self._for_client(as_reply(machine.raft_outcome(data, members))) for data in queries]
 
         with contextlib.suppress(Rejected, NotYetSupported):
-            if not any(_may_take_long(machine, data) for data in queries):
+            if not any(_Query(machine, data).may_take_long for data in queries):
                 return await self._raft.read(run, timeout_s=timeout_s)
         return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from threading import get_ident
 
 from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import LogId
@@ -22,6 +23,7 @@ class LocalResults:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._thread = get_ident()
         self._open: dict[int, int] = {}
         """For each write in progress, the last applied entry when the write began. The first value
         is the lowest.
@@ -74,7 +76,8 @@ class LocalResults:
 
     def note(self, entries: Sequence[Entry], results: Sequence[object]) -> None:
         known = dict(zip([int(entry.index) for entry in entries], results, strict=True))
-        self._loop.call_soon_threadsafe(self._add, known, 0)
+        call_soon = self._loop.call_soon if get_ident() == self._thread else self._loop.call_soon_threadsafe
+        call_soon(self._add, known, 0)
 
     def skip(self, last_log_id: LogId) -> None:
         self._loop.call_soon_threadsafe(self._add, {}, int(last_log_id.index))
