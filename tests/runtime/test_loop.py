@@ -38,6 +38,11 @@ from tests.runtime.cluster import peer
 from tests.runtime.scripted import ScriptedEngine, turns
 
 
+def set_clock(monkeypatch, now_ms):
+    """Replace the system call, because compiled code calls `ticker.now_ms` without looking it up."""
+    monkeypatch.setattr(ticker, "clock_gettime", lambda _clock: now_ms() / 1000)
+
+
 def test_time_goes_on_while_the_machine_is_suspended(monkeypatch):
     clocks = {time.CLOCK_MONOTONIC: 1.0, time.CLOCK_BOOTTIME: 5.0}
     monkeypatch.setattr("raft_engine.runtime.ticker.clock_gettime", clocks.__getitem__)
@@ -49,7 +54,7 @@ async def test_a_lease_is_compared_with_the_time_at_which_the_read_is_handled(ma
     engine = ScriptedEngine()
     loop = made(engine)
     times = iter([1.0, 2000.0])  # the process was stopped between the two
-    monkeypatch.setattr("raft_engine.runtime.loop.now_ms", lambda: next(times, 2000.0))
+    set_clock(monkeypatch, lambda: next(times, 2000.0))
     loop.read(True, 100.0, lambda _: None)
     await turns()
     assert [2000.0] == [now for event, now in engine.handled if isinstance(event, ReadsRequested)]
@@ -239,7 +244,7 @@ class Late:
     def __init__(self, monkeypatch, *, leads: bool) -> None:
         self.now = 0.0
         self.ticks = 0
-        monkeypatch.setattr(ticker, "now_ms", lambda: self.now)
+        set_clock(monkeypatch, lambda: self.now)
         self.ticker = Ticker(10, lambda: leads, self._count)
         self.ticker.stop()
 
