@@ -189,7 +189,7 @@ def random_type(random, sizes):
 
 
 def returning(annotation):
-    return SimpleNamespace(types={"return": annotation})
+    return SimpleNamespace(types={"return": annotation}, is_built_in=False)
 
 
 def assert_same(value, method, member, client):
