@@ -85,7 +85,7 @@ def save(
     command again to resume.
 
     Exit codes: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make a
-    backup, 7 timed out, 10 not recorded, 11 no quorum, 14 damaged or keys left out.
+    backup, 7 timed out, 10 saved but not recorded, 11 no quorum, 14 the backup is damaged or lacks keys.
     """
     kind = _KINDS[session.settings.engine]
     is_stdout = target == "-"
