@@ -18,6 +18,7 @@ from raftctl.checks.trigger_rules import (
     best_successor,
     check_member,
     elect_rules,
+    ended_drains,
     foreseen_refusals,
     has_leader,
     how_to_elect,
@@ -271,7 +272,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         return f"node {to} leads term {now.term}" if now is not None and now.node_id == to else None
 
     steps = [f"node {leader.node_id} leads term {leader.term}; writes pause for about one election"] if leader else []
-    if (status := observed.status(to)) is not None and not status.runtime_config.enable_elect:
+    if to in observed.drained:
         steps.append(f"node {to} is drained, but takes over anyway")
     action = Action(
         name="transfer_leader",
@@ -339,7 +340,7 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
     holder = run if run is not None and node in run.nodes and status.stopped else None
     text = "no run is using the node" if holder is None else printable(holder.text)
     wanted = "the engine was not stopped by a run"
-    starts = f"node {node} starts its engine with the data that it has"
+    starts = [f"node {node} starts its engine with the data that it has", *ended_drains(observed, [node])]
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
@@ -356,7 +357,7 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         send=lambda: session.engine.start_raft(node),
         seen=seen,
         findings=[finding("no-lock", holder is None, text, wanted, hint=see("doctor"), overridable=True)],
-        steps=[starts if status.stopped else f"the engine of node {node} is already running"],
+        steps=starts if status.stopped else [f"the engine of node {node} is already running"],
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.succession import rank
@@ -15,7 +15,7 @@ from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
-from raftctl.text import are, listed
+from raftctl.text import are, listed, node_list
 
 
 def check_member(observed: Observation, node: int) -> None:
@@ -213,3 +213,9 @@ def _few_reverts(observed: Observation, to: int) -> Finding:
     revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)
     return finding("few-reverts", holds, measured, "a quorum of voters without this permission", hint=hint, overridable=True)
+
+
+def ended_drains(observed: Observation, started: Collection[int]) -> list[str]:
+    """Return the line of a plan that starts or restarts these nodes, if any of them is drained."""
+    nodes = [node for node in observed.drained if node in started]
+    return [f"starting ends the drain of {node_list(nodes)}, unless node.toml has enable_elect = false"] if nodes else []

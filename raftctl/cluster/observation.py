@@ -337,6 +337,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Return whether the node counts as up, both for the next write and if another node fails."""
         return self.absence(node_id) is None
 
+    @property
+    def drained(self) -> list[int]:
+        """The nodes that report that they start no elections."""
+        return [status.node_id for status in self.statuses if not status.runtime_config.enable_elect]
+
     def up_without(self, node_id: int) -> list[int]:
         """The other voters that are up."""
         return [other for other in self.membership.voters if other != node_id and self.is_up(other)]

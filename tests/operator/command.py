@@ -143,6 +143,7 @@ class Command(Terminal):
     def look(self):
         """Remember the effects that hold now, as a fault may take them away before the end."""
         self.dead -= self.world.engines().keys() if self.dead else set()
+        self.promise.may.update(change for change, holds in self.promise.may_after.items() if holds())
         if not self.is_quiet and self.code is None:
             self.seen |= {text for text, holds in self.promise.effects.items() if text not in self.seen and holds()}
 
@@ -235,7 +236,8 @@ class Command(Terminal):
         if world.is_traced:
             world.note(f"  node {machine.id} does {exchange.changes}")
         for kind, subject in exchange.changes:
-            if (kind, subject) not in may and (kind, ANY) not in may:
+            is_drain = kind == "runtime-config" and json.loads(exchange.body) == {"enable_elect": False}
+            if (kind, subject) not in may and (kind, ANY) not in may and not (is_drain and ("drain", subject) in may):
                 world.fail("beyond the plan", f"{self} has caused {kind} of {subject}")
             if not is_sure:
                 continue

@@ -25,6 +25,8 @@ class Promise:
     """
     Attributes:
         may: The changes that it may ask of nodes, each a kind and a node, a key or `ANY`.
+            The kind "drain" allows only the "runtime-config" that switches elections off.
+        may_after: By change, a condition. The change joins `may` once the condition has held during the run.
         effects: By description, what holds after exit code 0.
         writes: The values that it may give to keys; None deletes.
         asks: The confirmation that a change needs: "", "yes" or "name".
@@ -42,6 +44,7 @@ class Promise:
     binds: bool = False
     check: object = None
     wipes: int | None = None
+    may_after: dict = field(default_factory=dict)
 
 
 def promise_of(world, command):
@@ -340,8 +343,13 @@ def _rejoin(world, command):
 
     effects = {f"node {node} is a member, and has recovered": holds(world, node, is_whole)}
     may = {("allow-next-revert", node)}
+    keeps_drain = {("drain", node): lambda: _is_drained(world, node)}
+    if any(("drain", node) in first.promise.may and not first.has_ended for first in world.runs.values()):
+        may.add(("drain", node))
+    if _is_drained(world, node) and command.is_quiet:
+        effects[f"node {node} is still drained"] = lambda: _is_drained(world, node)
     if command.has("--blank"):
-        return Promise(may | {("retire", node)}, effects, asks="name")
+        return Promise(may | {("retire", node)}, effects, asks="name", may_after=keeps_drain)
     begun = [first.promise.wipes for first in world.runs.values() if first.node == node and not first.has_ended]
     wipes = min(count for count in (_wipes(world, node), *begun) if count is not None)
     if _may_have_lost_its_vote(world, node):
@@ -350,7 +358,14 @@ def _rejoin(world, command):
         before = engine_run(world.machines[node])[0]
         effects[_WIPED] = lambda: _wipes(world, node) > wipes or (engine_run(world.machines[node]) or [before])[0] != before
     may |= _HANDS_OVER | {(kind, node) for kind in ("stop-raft", "start-raft", "wipe", "restore")}
-    return Promise(may, effects, asks="name", is_sound=_may_be_away(world, node), wipes=wipes)
+    return Promise(may, effects, asks="name", is_sound=_may_be_away(world, node), wipes=wipes, may_after=keeps_drain)
+
+
+def _is_drained(world, node):
+    """Whether the node's engine starts no elections, or started none when it was stopped."""
+    machine = world.machines.get(node)
+    metrics = machine and machine.node and (machine.metrics or machine.node.member.last_metrics)
+    return metrics is not None and not metrics.runtime_flags.enable_elect
 
 
 def _may_have_lost_its_vote(world, node):
@@ -426,7 +441,7 @@ def _go_on(world, command):
     command.origin = first
     resumes = command.name == "runs resume" and not first.has_ended
     effects = {text: test for text, test in first.promise.effects.items() if text == _WIPED or not first.is_overtaken}
-    return Promise(first.promise.may, effects if resumes else {})
+    return Promise(first.promise.may, effects if resumes else {}, may_after=first.promise.may_after)
 
 
 # -- data ------------------------------------------------------------------------------------------

@@ -35,6 +35,13 @@ def test_slice_of_seeds_passes():
 
 
 @pytest.mark.full
+def test_rejoin_may_drain_a_drained_node_again():
+    ended = simulate("--seed", 1798537178, "--only", "18,48,61", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "node 3 does [('runtime-config', 3)]" in ended.stdout.partition("$ raftctl rejoin-node 3")[2]
+
+
+@pytest.mark.full
 def test_seed_gives_the_same_run_twice():
     first, second = (simulate("--seed", 3, "--rough", "--focus", "rejoin-node") for _ in range(2))
     assert "rejoin-node" in first.stdout

@@ -131,6 +131,18 @@ def test_a_former_leader_that_does_not_apply_what_it_took_is_not_stopped(cluster
     assert [1, 2, 2] == cluster.starts()
 
 
+@pytest.mark.parametrize("drained", [2, 3])
+def test_the_plan_of_a_restart_says_if_it_ends_a_drain(cluster, raftctl, drained):
+    cluster.nodes[drained]["runtime_config"]["enable_elect"] = False
+    assert ("ends the drain" in raftctl("rolling-restart --only 3 --dry-run").out) == (drained == 3)
+
+
+def test_the_plan_of_a_start_says_that_it_ends_a_drain(cluster, raftctl):
+    cluster.nodes[3]["runtime_config"]["enable_elect"] = False
+    cluster._stop_raft(3, {})
+    assert "ends the drain of node 3" in raftctl("member start 3 --dry-run").out
+
+
 def test_a_cluster_that_is_not_whole_is_not_restarted(cluster, raftctl):
     cluster.down[3] = httpx.ConnectError("refused")
     assert "all-healthy" in raftctl(f"{RESTART} -o json", code=5).error["rule_ids"]

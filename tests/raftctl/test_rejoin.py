@@ -517,6 +517,15 @@ def test_an_older_copy_is_set_aside_before_the_node_is_admitted(cluster: RejoinC
     assert (["b" * 32], 1) == (cluster.incarnations[3], len(cluster.retired[3]))
 
 
+@pytest.mark.parametrize("is_older_copy", [False, True])
+@pytest.mark.parametrize("drained", [2, 3])
+def test_the_plan_says_if_the_node_is_drained_again(cluster: RejoinCluster, raftctl, drained, is_older_copy):
+    cluster.nodes[drained]["runtime_config"]["enable_elect"] = False
+    if is_older_copy:
+        cluster.target(3).update(state="reverted")
+    assert ("drain node 3 again" in raftctl(f"{LINE} --dry-run").out) == (drained == 3)
+
+
 def test_a_node_that_cannot_retire_its_directory_is_to_be_emptied_by_hand(cluster: RejoinCluster, raftctl):
     cluster.target(3).update(state="reverted")
     cluster.answers("/v1/node/retire", problem(404, "not_found"))

@@ -194,6 +194,21 @@ def test_a_step_that_fails_has_the_steps_before_it_undone(cluster, raftctl, book
     assert cluster.nodes[1]["runtime_config"]["enable_elect"] is True
 
 
+@pytest.mark.slow
+def test_a_rollback_ends_only_the_drains_of_its_run(cluster, raftctl, book):
+    raftctl("drain 3 --yes")
+    path = book('[[steps]]\ndo = "drain"\nnodes = [2, 3]\n[[steps]]\ndo = "command"\nrun = "false"')
+    raftctl(f"runbook run {path} --yes", code=8)
+    assert [cluster.nodes[node]["runtime_config"]["enable_elect"] for node in (2, 3)] == [True, False]
+
+
+@pytest.mark.parametrize("action", ["restart", "snapshot"])
+def test_the_plan_says_if_it_ends_a_drain(cluster, raftctl, book, action):
+    cluster.nodes[3]["runtime_config"]["enable_elect"] = False
+    path = book(f'[[steps]]\ndo = "{action}"\nnodes = "all"')
+    assert ("ends the drain of node 3" in raftctl(f"runbook run {path} --dry-run").out) == (action == "restart")
+
+
 def test_a_command_that_failed_with_nothing_to_undo_can_be_gone_on_with_or_given_up(cluster, raftctl, book, tmp_path: Path):
     path = book(f'[[steps]]\ndo = "command"\nrun = "ls {tmp_path}/there"')
     error = raftctl(f"runbook run {path} --yes -o json", code=9).error

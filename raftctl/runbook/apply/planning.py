@@ -17,6 +17,7 @@ from raft_engine.common.installer.timers import TIMERS
 from raftctl.advice import NODE, Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
 from raftctl.checks.member_rules import no_lock
+from raftctl.checks.trigger_rules import ended_drains
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
@@ -106,7 +107,7 @@ class Survey:
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *rules],
             steps=[*steps, *restarts, "check that each node uses its version, settings, certificate and tokens"],
-            notes=self._notes(),
+            notes=[*ended_drains(observed, state.order), *self._notes()],
             tier=Tier.MODERATE if state.has_work else Tier.MILD,
             has_work=state.has_work,
             state=state,

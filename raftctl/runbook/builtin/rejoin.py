@@ -145,6 +145,10 @@ class Rebuild(Runbook):
         """The line of the plan for `--discard-old-data`."""
         return [f"delete all old data of node {self._target}, which cannot be undone"] if self.params.discards else []
 
+    def _draining(self, observed: Observation) -> list[str]:
+        """Return the line of the plan for a drained node that the run restarts."""
+        return [f"drain node {self._target} again as soon as it has started"] if self._target in observed.drained else []
+
     def _prove(self, run: Run) -> str:
         self.state.proof = prove_equal(run, self._target)
         return str(self.state.proof)
@@ -225,6 +229,7 @@ class Rejoin(Rebuild):
                 f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
                 *self._discarding,
                 "start the node, wait until it has caught up, and compare its data with the leader",
+                *self._draining(observed),
             ],
             notes=[*([procedure] if findings[0].verdict is Verdict.OK else []), rollback_note(no_return)],
             state=RejoinState(

@@ -100,6 +100,7 @@ class RejoinBlank(Rebuild):
         if retires:
             which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
             first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
+            first += self._draining(observed)
         directory = "an older copy of its directory" if retires else "an empty directory"
         procedure = f"node {node} has {directory}, so it is admitted as a new server"
         rules = blank_rules(
@@ -123,7 +124,7 @@ class RejoinBlank(Rebuild):
                 starts=starts,
                 is_chosen=not self._is_asked,
                 retires=retires,
-                drained=status is not None and not status.runtime_config.enable_elect,
+                drained=node in observed.drained,
                 old_incarnations=list(observed.membership.incarnations.get(node, ())),
             ),
         )

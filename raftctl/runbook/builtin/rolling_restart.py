@@ -21,7 +21,7 @@ from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
 from raftctl.checks.rejoin_rules import quorum_stays
-from raftctl.checks.trigger_rules import check_member
+from raftctl.checks.trigger_rules import check_member, ended_drains
 from raftctl.cluster.models import EngineRun
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.sites import site_among
@@ -120,7 +120,7 @@ class RollingRestart(Runbook):
             what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
             findings=findings,
             steps=[sentence(node) for node in state.order],
-            notes=notes,
+            notes=[*ended_drains(observed, state.order), *notes],
             tier=Tier.MODERATE,
             state=state,
         )

@@ -20,11 +20,12 @@ from raftctl.actions.action import Action
 from raftctl.advice import Command, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
+from raftctl.checks.trigger_rules import ended_drains
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.drain import drain, undrain
+from raftctl.runbook.builtin.drain import drain, set_campaigns, undrain
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart
 from raftctl.runbook.drivers.command import run_words
 from raftctl.runbook.drivers.interface import is_up
@@ -66,10 +67,12 @@ class FileState(RestartState, kw_only=True):
     Attributes:
         file: The name, the path and the digest of the file.
         nodes: The nodes of each step of the file.
+        drained: The nodes that were drained before the run. The rollback of a drain leaves them drained.
     """
 
     file: dict[str, str] = msgspec.field(default={})
     nodes: list[list[int]] = msgspec.field(default=[])
+    drained: list[int] = msgspec.field(default=[])
 
 
 class FileRunbook(Runbook):
@@ -107,6 +110,7 @@ class FileRunbook(Runbook):
         ]
         for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
             self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
+        restarted = [node for step, on in zip(self._file.steps, nodes, strict=True) if step.do == "restart" for node in on]
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
@@ -116,11 +120,13 @@ class FileRunbook(Runbook):
                 no_lock(observed, NO_NODE, lock_holder),
             ],
             steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
+            notes=ended_drains(observed, restarted),
             tier=Tier.MILD if all(step.do in _MILD for step in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
                 file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
                 nodes=nodes,
+                drained=observed.drained,
                 stops_writes=len(observed.membership.voters) < 3,
             ),
         )
@@ -309,7 +315,7 @@ class FileRunbook(Runbook):
         if entry.do == "command" and entry.undo:
             return partial(self._command, template=entry.undo, entry=entry, node=node)
         if entry.do == "drain":
-            return partial(undrain, node=node)
+            return partial(set_campaigns, node=node, campaigns=node not in self.state.drained)
         if entry.do == "restart":
             return self._restart_step(entry, node).undo
         return None
