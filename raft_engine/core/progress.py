@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.types.ids import Millis, PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.snapshot import SnapshotMeta
 
 NEVER: Final = float("-inf")
@@ -89,6 +90,8 @@ class Progress:
     snapshot_sent_at: Millis | None = None
     fitness: int = 0
     """The `Fitness` in the target's last answer."""
+    received: LogId = BEFORE_LOG
+    """The end of the log in the target's last answer. It may not be durable."""
     transfer_failed_at: Millis = NEVER
 
     @property

@@ -311,6 +311,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     note_contact(leader, progress, response.round, now)
     if response.accepted:
         progress.fitness = response.fitness
+        progress.received = response.last
         is_news = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
         if is_news and progress.matching > state.committed:
             advance_commit(state, leader, out)

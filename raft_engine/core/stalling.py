@@ -9,7 +9,8 @@ Rules:
    campaign while its log hangs, because it could not store its own vote.
 4. A stalled leader appends a blank entry, the probe. It hands over only if the successor and a quorum
    store the probe within half a timeout. That proves that an election can succeed and will help,
-   also with voters of earlier releases, which report no stall.
+   also with voters of earlier releases, which report no stall. A voter that first needs older entries or
+   a snapshot from the leader's disk cannot get the probe. It counts if it answers and reports no stall.
 5. For a while after a stall, a voter ranks like a drained one. A voter that is not fully fit takes
    over only from a leader that cannot apply the probe. So leadership does not circle among slow disks.
 
@@ -31,6 +32,8 @@ from raft_engine.core.committing import answer_truncated_writes
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.leadership_transfer import begin_transfer
 from raft_engine.core.outbox import Outbox
+from raft_engine.core.progress import Progress
+from raft_engine.core.quorum import has_quorum
 from raft_engine.core.replication import append_as_leader
 from raft_engine.core.state import RaftState
 from raft_engine.core.succession import best_successor, is_ready
@@ -90,8 +93,26 @@ def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) 
     if timeouts > 0.5:
         leader.probed_at = now
         leader.probe_index = append_as_leader(state, EntryKind.BLANK, [b""], now, out)
-    elif min(state.committed, best.matching) >= leader.probe_index:
+    elif best.matching >= leader.probe_index and _can_elect(state, leader, now):
         # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
         is_certain = timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms
         if is_certain and (best.fitness == Fitness.FIT or state.applied.index < leader.probe_index):
             begin_transfer(state, leader, best, now, out, is_named=False)
+
+
+def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:
+    """Return whether a quorum can be expected to store its votes (rule 4)."""
+    able = {
+        peer
+        for peer, progress in leader.progress.items()
+        if progress.matching >= leader.probe_index or _waits_for_this_disk(state, progress, now)
+    }
+    return state.committed >= leader.probe_index or has_quorum(state.membership.configs, able)
+
+
+def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> bool:
+    """Return whether a target seems healthy, but lacks entries that this node may no longer have in memory."""
+    answers = progress.counts and progress.acked_at > now - state.config.election_timeout_max_ms
+    on_disk = max(state.flushed, state.purge_upto.index)
+    is_behind = progress.received.term < state.term or progress.received.index < on_disk
+    return answers and is_behind and progress.fitness != Fitness.STALLED

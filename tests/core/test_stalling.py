@@ -7,6 +7,8 @@ import pytest
 from raft_engine.core.commands import AppendEntries
 from raft_engine.core.events import DiskWaited, ElectRequested, Ticked
 from raft_engine.types.damage import Fitness
+from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.messages import AppendResponse
 from raft_engine.types.outcomes import RefusalCode
 from tests.core.builder import append, at, code_of, entry, leader, leads, sent
 from tests.core.successors import asked, follower, report
@@ -68,6 +70,32 @@ def test_it_keeps_leading_if_no_better_voter_could_be_elected(voters, storing):
     node = hung_leader(voters)
     assert (lead(node, 8000, storing), is_stalled(node)) == (None, True)
     assert any(isinstance(command, AppendEntries) for command in node.write())
+
+
+@pytest.mark.parametrize(
+    ("received", "fitness", "successor"),
+    [
+        pytest.param(2, Fitness.FIT, 2, id="waits for the disk of the leader"),
+        pytest.param(2, Fitness.DRAINED, 2, id="waits and is drained"),
+        pytest.param(2, Fitness.STALLED, None, id="reports a stall"),
+        pytest.param(3, Fitness.FIT, None, id="does not store what it has received"),
+        pytest.param(2, None, None, id="is silent"),
+    ],
+)
+def test_a_lagging_voter_counts_if_only_the_hung_disk_keeps_the_probe_from_it(received, fitness, successor):
+    node = leader()
+    node.write()
+    node.flush()
+    node.write()
+    mine, stored, last = node.state.leader, node.state.log.at(2), node.state.log.at(received)
+    successors = []
+    while node.state.log_waited_ms < 8000 and not successors:
+        report(node, 2)
+        if fitness is not None:
+            session = node.target(3).session
+            node.hear(3, AppendResponse(mine.vote, session, True, mine.round, True, stored, BEFORE_LOG, last, fitness))
+        successors = asked(node.tick(50))
+    assert successors == ([successor] if successor else [])
 
 
 def test_a_drained_voter_takes_over_if_writes_have_stopped():
