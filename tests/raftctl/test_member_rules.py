@@ -125,6 +125,7 @@ def test_the_other_voters_must_be_healthy(observed, verdict):
         "damaged": (poll(own={2: DAMAGED}), "damaged"),
         "silent": (poll(silent=[2]), "does not answer"),
         "stopped": (poll(own={2: STOPPED}), "down"),
+        "stalled": (poll(own={1: {"stalled_members": [2]}}), "kept an entry waiting"),
         "without a leader": (poll(leader=None), "unknown"),
         "never heard": (heard(None), "no contact"),
         "heard long ago": (heard(7000), "7.0 s"),
@@ -207,6 +208,8 @@ ROWS = 200 * MIB + 10 * 1000
 STORE = {"keys": 1000, "bytes": 200 * MIB, "file_bytes": FILE}
 UNMEASURED = STORE | {"file_bytes": 0}
 CHECKPOINT = {"snapshot_is_point": True}
+UNCHECKED = CHECKPOINT | {"alarms": [{"code": "state_unchecked"}]}
+RELEASE_5 = {"version": "0.5.0"}
 
 
 def with_store(leader, target):
@@ -222,7 +225,9 @@ def with_store(leader, target):
         "a full snapshot": ({}, {}, FILE + ROWS),
         "a database file": (CHECKPOINT, {}, FILE),
         "a file of unknown size": (CHECKPOINT | {"kv": UNMEASURED}, {}, ROWS),
-        "an unchecked database": (CHECKPOINT | {"alarms": [{"code": "state_unchecked"}]}, {}, FILE + ROWS),
+        "an unchecked database": (UNCHECKED, {}, FILE + ROWS),
+        "release 0.5 sends an unchecked database": (UNCHECKED | RELEASE_5, {}, FILE),
+        "release 0.4 takes the file of 0.5": (CHECKPOINT | RELEASE_5, {"version": "0.4.0"}, FILE),
         "different releases": (CHECKPOINT, {"version": "0.3.0"}, FILE + ROWS),
         "release 0.3": ({"version": "0.3.0", "kv": UNMEASURED}, {}, ROWS),
         "release 0.2": ({"version": "0.2.0", "kv": UNMEASURED}, {}, 2 * ROWS),
@@ -263,6 +268,71 @@ def test_a_lack_of_space_is_explained_and_can_be_overridden(observed, words, adv
     found = enough_space(observed, 3)
     assert (found.verdict, found.overridable, commands(found)) == ("fail", True, advised)
     assert words in found.measured
+
+
+def test_a_full_leader_is_told_how_much_to_free():
+    found = enough_space(poll(own={1: {"free_bytes": BULK_RESERVE_BYTES - 7}}), 3)
+    assert "free 7 B on node 1" in found.hint
+
+
+@pytest.mark.parametrize(
+    ("free", "advised"), [(BULK_RESERVE_BYTES, ["trigger transfer-leader --to 2"]), (BULK_RESERVE_BYTES - 1, []), (None, [])]
+)
+def test_only_a_node_with_space_is_proposed_in_place_of_a_full_leader(free, advised):
+    assert commands(enough_space(poll(own={1: {"free_bytes": 5}, 2: {"free_bytes": free}}), 3)) == advised
+
+
+OLD_FILE = 300 * MIB
+OLD_DATA = {"kv": STORE | {"file_bytes": OLD_FILE}}
+DISCARD = ["rejoin-node 3 --discard-old-data"]
+
+
+def lacking(missing_bytes, target=OLD_DATA, store=STORE):
+    """Return a poll in which node 3 lacks so many bytes for the leader's store while it keeps its old data."""
+    free = SPACE_RESERVE_BYTES + store["file_bytes"] + ROWS - missing_bytes
+    return with_store(RELEASE_5 | {"kv": store}, target | {"free_bytes": free})
+
+
+@cases(
+    "target, store, old_bytes",
+    {
+        "its own file": (OLD_DATA, STORE, OLD_FILE),
+        "the leader's file if it reports no store": ({"kv": None}, STORE, FILE),
+        "the leader's file if it has applied nothing": (OLD_DATA | {"applied": None}, STORE, FILE),
+        "the leader's rows if no file is measured": ({"kv": UNMEASURED}, UNMEASURED, ROWS),
+        "nothing if its release cannot discard": (OLD_DATA | {"version": "0.4.0"}, STORE, 0),
+    },
+)
+def test_discarded_data_counts_as_free_space(target, store, old_bytes):
+    found = [enough_space(lacking(missing, target, store), 3, discards=True) for missing in (old_bytes + 1, old_bytes)]
+    assert [one.verdict for one in found] == ["fail", "ok"]
+    assert {"without the old data" in one.measured for one in found} == {old_bytes > 0}
+
+
+def test_data_that_is_kept_does_not_count_as_free_space():
+    found = enough_space(lacking(1), 3)
+    assert found.verdict == "fail"
+    assert "old data" not in found.measured
+
+
+@cases(
+    "observed, discards, words, advised",
+    {
+        "little is missing": (lacking(7), False, "free 7 B on node 3", DISCARD),
+        "discarding is just enough": (lacking(OLD_FILE), False, "or give up", DISCARD),
+        "discarding is not enough": (lacking(OLD_FILE + 7), False, "or free only 7 B, and give up", DISCARD),
+        "the run discards already": (lacking(OLD_FILE + 7), True, "free 7 B on node 3", []),
+        "its release cannot discard": (lacking(7, {"version": "0.4.0"}), False, "free 7 B on node 3", []),
+    },
+)
+def test_a_full_target_is_told_how_to_make_space(observed, discards, words, advised):
+    found = enough_space(observed, 3, discards=discards)
+    assert words in found.hint
+    assert commands(found) == advised
+
+
+def test_a_target_with_just_enough_space_gets_no_advice():
+    assert not enough_space(lacking(0), 3).hint.steps
 
 
 FENCED = poll(own={3: RECOVERING | OLDER_COPY})

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from raftctl.checks.rejoin_rules import blank_rules, quorum_stays, rejoin_rules, voters_have_quorum, wipe_rules
+from raftctl.checks.findings import LockHolder
+from raftctl.checks.rejoin_rules import (
+    blank_rules,
+    quorum_stays,
+    rejoin_rules,
+    rules_to_start,
+    voters_have_quorum,
+    wipe_rules,
+)
 from tests.messages import mentions
 from tests.raftctl.polls import (
     BLANK,
@@ -47,6 +55,24 @@ def holders(observed, target):
 
 def test_a_node_of_a_healthy_cluster_may_rejoin():
     assert refusing(rejoin_rules(poll(), 3, None)) == []
+
+
+@cases(
+    "observed, lock_holder, refused",
+    {
+        "the others are healthy": (DEAD, None, []),
+        "another voter is silent": (poll(silent=[2, 3]), None, ["others-healthy", "holders-without-target"]),
+        "another run holds the lock": (DEAD, LockHolder("a restart is in progress", "wait"), ["no-lock"]),
+    },
+)
+def test_the_start_of_a_dead_node_depends_on_the_rest_of_the_cluster(observed, lock_holder, refused):
+    assert refusing(rules_to_start(observed, 3, lock_holder)) == refused
+
+
+@pytest.mark.parametrize("target", [1, 3])
+def test_a_dead_node_may_be_started_while_it_has_permission_to_rejoin(target):
+    observed = poll(leader=2, silent=[target], replication={target: UNREACHABLE | {"revert_armed": True}})
+    assert refusing(rules_to_start(observed, target, None)) == []
 
 
 @cases(
@@ -125,6 +151,11 @@ def test_every_quorum_must_include_a_holder_of_the_barrier(observed, target, ver
 @pytest.mark.parametrize(("voters", "target", "is_alone"), [(1, 1, True), (1, 2, False), (2, 1, False)])
 def test_only_a_single_voter_is_told_that_it_has_no_others(voters, target, is_alone):
     assert ("no others" in holders(poll(voters, learners=1), target).hint) == is_alone
+
+
+@pytest.mark.parametrize(("silent", "advised"), [([], []), ([2], ["doctor"])])
+def test_the_doctor_is_advised_only_if_holders_are_missing(silent, advised):
+    assert commands(holders(poll(silent=silent), 3)) == advised
 
 
 def test_writes_must_not_stop_while_all_holders_are_drained():
@@ -225,6 +256,14 @@ def test_an_older_copy_is_accepted_only_if_the_run_moves_it_aside(retires, verdi
     found = blank_target(poll(own={3: OLDER_COPY}), retires=retires)
     assert (found.verdict, commands(found), "moved aside" in found.measured) == (verdict, advised, retires)
     assert mentions(found.measured, "33333333", "older copy")
+
+
+@pytest.mark.parametrize(("is_asked", "verdict"), [(False, "fail"), (True, "warn")])
+def test_a_blank_node_with_data_elsewhere_is_refused_unless_the_operator_calls_it_lost(is_asked, verdict):
+    alarm = {"code": "data_elsewhere", "detail": "the node's data is in /srv/old"}
+    rules = blank_rules(poll(own={3: BLANK | {"alarms": [alarm]}}), 3, None, starts=False, is_asked=is_asked)
+    found = named("blank-target", rules)
+    assert (found.verdict, found.measured) == (verdict, alarm["detail"])
 
 
 def test_an_earlier_incarnation_is_refused_while_the_present_one_runs():

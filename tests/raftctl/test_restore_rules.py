@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.common.deployment import SHIPPED
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
@@ -60,6 +61,11 @@ def test_empty_nodes_are_reported_as_empty():
 )
 def test_a_node_with_data_is_sent_to_the_new_cluster_if_that_exists(first_id, advised):
     assert commands(named("all-empty", rules({"cluster_id": first_id}, {"cluster_id": OLD_ID}))) == advised
+
+
+def test_a_service_gets_the_backup_on_standard_input_and_so_is_confirmed_by_an_option():
+    service = {"cluster_id": OLD_ID, "deployment": SHIPPED}
+    assert mentions(str(named("all-empty", rules(service, service)).hint), "--from -", "--confirm demo", "< file")
 
 
 @pytest.mark.parametrize(
