@@ -39,7 +39,7 @@ import statistics
 import subprocess
 import time
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from functools import partial
@@ -57,6 +57,8 @@ from systems import WORK, BenchError, etcd_binaries, peak_mib
 ENTRIES_MIN: Final = 11_000
 """Single puts follow the load until the log has so many entries: etcd then shortens its log."""
 WRITER_PER_S: Final = 500
+DELETED_DIGITS: Final = (3, 4)
+"""The last digits of the numbers of the keys that the two deletions remove."""
 START_MS: Final = 750.0
 """A time below this is mostly the start of a program, and meets any goal."""
 ETCD, COPY, HASH, CONSTANT = "etcd", "copy, SHA-256 and sync", "SHA-256 of the bytes", f"{START_MS:g} ms"
@@ -145,30 +147,28 @@ class Session:
         """
         cluster = self._cluster
         with self._step("the cluster"), cluster:
-            self._fill()
+            self.fill()
             term = cluster.term()
-            self._at_rest()
+            self.at_rest()
             if seconds and repeats:
-                self._beside_writer(min(3.0, seconds))
+                self.beside_writer(min(3.0, seconds))
             with self._step("elections"):
                 self._note("elections", cluster.term() - term)
             if seconds:
-                self._puts(seconds)
+                self.puts(seconds)
             with self._step("delete"):
-                self._delete(min(3.0, seconds))
+                self.delete(min(3.0, seconds))
             self._note(
                 "most memory of a node", max(peak_mib(cluster.processes), self.figures.get("most memory of a node", 0))
             )
             for number in range(len(cluster.urls)):
                 cluster.kill(number)
-            with self._step("restore"):
-                os.sync()
-                self._timed("restore, until it serves", partial(cluster.restore, self._file))
+            self.restore()
 
-    def _fill(self) -> None:
-        """Write all keys in random order, in large batches over four connections."""
+    def fill(self, digits: Container[int] = range(10)) -> None:
+        """Write the keys whose numbers end in `digits`: in random order, in large batches over four connections."""
         cluster, (keys, value_bytes), begun = self._cluster, self._size, time.perf_counter()
-        dice, numbers = random.Random(1), array("I", range(keys))
+        dice, numbers = random.Random(1), array("I", (number for number in range(keys) if number % 10 in digits))
         dice.shuffle(numbers)
         text = base64.b64encode(dice.randbytes(6 * MIB))
         step = max(1, min(1000, 700_000 // (value_bytes + 64)))
@@ -183,13 +183,14 @@ class Session:
                 until("accepted batch", lambda: cluster.write(cluster.leader(), items) or True, 120)
 
         with ThreadPoolExecutor(4) as threads:
-            list(threads.map(write, range(0, keys, step)))
+            list(threads.map(write, range(0, len(numbers), step)))
         while cluster.applied(cluster.leader()) < min(ENTRIES_MIN, keys):
             wrk(cluster, 64, 1, KEYS=keys, VALUE=value_bytes)
         cluster.settle()
         print(f"  {cluster.name}: loaded in {time.perf_counter() - begun:.0f} s", flush=True)
 
-    def _at_rest(self) -> None:
+    def at_rest(self) -> None:
+        """Measure the operations while no client writes."""
         cluster = self._cluster
         with self._step("snapshot"):
             cluster.shorten_log()
@@ -202,6 +203,7 @@ class Session:
         with self._step("disk"):
             self._note("disk of a node", statistics.median(disk_bytes(cluster.data_directory(n)) for n in range(3)) / MIB)
         with self._step("backup"):
+            self._file.unlink(missing_ok=True)
             self._timed("backup", partial(cluster.backup, self._file), after_put=True)
             _hashed(self._file)  # both are verified from the system's cache
             self._timed("verify a backup", partial(cluster.verify, self._file))
@@ -212,7 +214,15 @@ class Session:
             self._note("rejoin, until a voter", 1000 * (cluster.rejoin() - begun))
             self._note("rejoin, until compared", 1000 * (time.perf_counter() - begun))
 
-    def _beside_writer(self, least_s: float) -> None:
+    def restore(self) -> None:
+        """Measure a restore from the backup that `at_rest` has saved."""
+        with self._step("restore"):
+            os.sync()
+            self._timed("restore, until it serves", partial(self._cluster.restore, self._file))
+            self._cluster.remove_alone()
+
+    def beside_writer(self, least_s: float) -> None:
+        """Measure the latency of a writer during each operation, for at least `least_s`."""
         cluster = self._cluster
         operations: dict[str, Callable[[], object]] = {
             "nothing": lambda: None,
@@ -234,7 +244,7 @@ class Session:
                 time.sleep(max(0.0, end - time.perf_counter()))
             self._note(BESIDE + name, writer.p99_ms)
 
-    def _puts(self, seconds: float) -> None:
+    def puts(self, seconds: float) -> None:
         """Measure the rate of puts, and its worst second by the entries that the leader applies."""
         with self._step("puts"), ThreadPoolExecutor(1) as thread:
             self._prepare()
@@ -250,12 +260,13 @@ class Session:
             if rates := [(now[0] - then[0]) / (now[1] - then[1]) for then, now in pairwise(samples[:-1])]:
                 self._note(WORST_SECOND, min(rates))
 
-    def _delete(self, least_s: float) -> None:
+    def delete(self, least_s: float) -> None:
         """Delete a tenth of the keys. With `least_s`, delete another tenth while a client writes."""
-        self._timed(DELETION, partial(self._cluster.delete_prefix, "key3"), after_put=True)
-        self._list(self._size.keys - len(range(3, self._size.keys, 10)))
+        first, second = DELETED_DIGITS
+        self._timed(DELETION, partial(self._cluster.delete_prefix, f"key{first}"), after_put=True)
+        self._list(self._size.keys - len(range(first, self._size.keys, 10)))
         if least_s:
-            self._beside("a deletion", partial(self._cluster.delete_prefix, "key4"), least_s)
+            self._beside("a deletion", partial(self._cluster.delete_prefix, f"key{second}"), least_s)
 
     def _list(self, expected: int | None = None) -> None:
         expected = expected or self._size.keys

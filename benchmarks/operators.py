@@ -79,6 +79,12 @@ class Operated(System):
         if process.poll() is not None:
             raise BenchError(f"the restored node has ended: {self._last_words()}")
 
+    def remove_alone(self) -> None:
+        """End the process of `start_alone`, and remove its data."""
+        self.kill(-1)
+        self.processes.pop()
+        shutil.rmtree(self.directory / "alone")
+
     def applied(self, number: int) -> int:
         raise BenchError(f"{self.name} does not say what node {number} has applied")
 

@@ -10,6 +10,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 
+import operation_pairs
 import operations
 from operations import CONSTANT, COPY, HASH, SIZES, START_MS, Session, Size, rows_of, size_of
 from systems import BenchError
@@ -70,3 +71,10 @@ def test_a_failed_step_loses_only_its_rows(tmp_path, monkeypatch):
     session.measure(seconds=0)
     assert [failure.rpartition(", ")[2] for failure in session.failures] == ["digest: no hash"]
     assert {"list keys", "backup", "restore, until it serves"} <= set(session.figures)
+
+
+def test_two_clones_take_turns_and_are_compared_round_by_round():
+    sessions = {name: Session(MagicMock(), Size(1, 1)) for name in (operation_pairs.BEFORE, operation_pairs.OURS)}
+    times_ms = iter([100, 50, 150, 300])  # the second round begins with the second clone
+    rows = operation_pairs.measure(sessions, lambda session: session.figures.update(backup=next(times_ms)), 2)
+    assert operation_pairs.table(rows).endswith("| backup, ms | 200 | 100 | 0.500 ±0.000 |")
