@@ -117,8 +117,20 @@ def _close(idle: dict[str, list[_Connection]]) -> None:
             connection.close()
 
 
+class _FinalResponse(http.client.HTTPResponse):
+    """Skips the interim responses of a proxy. `http.client` skips only 100, and takes 102 and 103 for final."""
+
+    def begin(self) -> None:
+        super().begin()
+        while self.status < 200:
+            self.headers = None  # type: ignore[assignment]  # otherwise `begin` reads nothing
+            super().begin()
+
+
 class _Connection(http.client.HTTPConnection):
     """A connection that sends the head and the body together, so that the server wakes up once."""
+
+    response_class = _FinalResponse
 
     kept_until = 0.0
     _tls: ssl.SSLContext | None
@@ -151,8 +163,6 @@ class _Connection(http.client.HTTPConnection):
                 self.sock.sendall(data[start : start + SEND_BYTES])
         with self.getresponse() as response:
             content = response.read()
-        if response.status < 200:  # the next request on this connection would get the final response to this one
-            raise http.client.HTTPException(f"HTTP {response.status} is not supported; switch it off in the proxy")
         if response.headers.get("content-encoding", "").lower() in {"gzip", "deflate"}:  # a proxy may compress unasked
             content = zlib.decompress(content, zlib.MAX_WBITS | 32)  # 32 accepts both formats
         return Response(response.status, content, *map(response.headers.get, RAFT_HEADERS))

@@ -131,12 +131,11 @@ def test_the_name_of_a_compression_may_have_capitals(server, post):
     )
 
 
-@pytest.mark.parametrize("post", [BLOCKING], indirect=True)
-def test_a_connection_that_still_owes_a_final_response_is_not_used_again(server, post):
-    with pytest.raises(NoResponseError, match="103"):
-        post(server.url, b"HTTP/1.1 103 Early Hints\r\n\r\n")
+def test_interim_responses_are_skipped(server, post):
+    interim = b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
+    assert post(server.url, interim + b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nfinal").content == b"final"
     post(server.url)
-    assert len({*server.seen}) == 2
+    assert len({*server.seen}) == 1
 
 
 def test_a_connection_that_the_server_has_closed_costs_no_error(server, post):
