@@ -8,7 +8,7 @@ from raftctl.advice import FILE, HOST, KEY, NAME, NODE, RUN, URL, Advice, Comman
 
 _TYPED: Final = {
     Advice(see("kv get", KEY), "for the nodes", Command("status")): ("get",),
-    see("kv put", KEY, Placeholder("VALUE")): ("put", "txn"),
+    see("kv put", KEY, Placeholder("VALUE")): ("put", "txn", "kv set"),
     Advice(see("kv delete", KEY), "for a node", Command("member remove", NODE)): ("del", "delete", "remove"),
     see("kv list", Placeholder("PREFIX")): ("kv get --prefix",),
     see("kv list", count=True): ("kv count",),

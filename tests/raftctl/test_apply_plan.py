@@ -57,7 +57,7 @@ def hosts(raftctl, tmp_path, monkeypatch):
 def test_a_common_trouble_is_named_once(raftctl, hosts):
     (hosts / "127.0.0.3.sh").write_text("echo Host key verification failed. >&2; exit 255")
     measured = raftctl("cluster apply -o json", code=5).error["measured"]["machines-ready"]["measured"]
-    assert measured == "nodes 1 and 3: ssh cannot connect: No route to host; node 2: its host key is unknown"
+    assert measured == "nodes 1 and 3: ssh cannot connect: No route to host; node 2: the host key is unknown"
 
 
 @pytest.mark.slow

@@ -29,8 +29,8 @@ _SSH_FAILED: Final = 255
 _MARK: Final = "raftctl-command-begins"
 _MARKED: Final = f'echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
 _LOGIN_TROUBLES: Final = {
-    "IDENTIFICATION HAS CHANGED": ("its host key has changed", "find out why; ssh shows how to remove the old key"),
-    "Host key verification failed": ("its host key is unknown", "log in once, and compare the key's fingerprint"),
+    "IDENTIFICATION HAS CHANGED": ("the host key has changed", "find out why; ssh shows how to remove the old key"),
+    "Host key verification failed": ("the host key is unknown", "log in once, and compare the key's fingerprint"),
     r"Permission denied \(|Too many authentication": (
         "it refused the login",
         "set User and IdentityFile in ~/.ssh/config, or use ssh-add, until this needs no password",
