@@ -191,7 +191,7 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
         groups.append(
             (title, {name: row for name, row in _below(all_rows, prefix).items() if not re.search(left_out, name)})
         )
-    middle, per_doubling, step, longest = 500, 70, 20, 200
+    middle, per_doubling, step, longest = 530, 70, 20, 180
     parts, y = [], 60
     for title, rows in groups:
         y += step + 10
