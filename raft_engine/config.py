@@ -64,8 +64,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """How long a write may wait for other writes to share its batch. With 0, it does not wait."""
     replication_linger_ms: int = 8
     """Under heavy load, followers that the quorum does not need get only one combined request per
-    interval. If a faster follower stalls, the writes in progress wait up to this
-    much longer. With 0, every node gets every batch at once.
+    interval. If a faster follower stalls, the writes in progress wait up to one
+    interval longer. With 0, every node gets every batch at once.
     """
     busy_poll_us: int = 100
     """While writes arrive one at a time, the event loop busy-polls for this long before it
@@ -80,8 +80,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     5 % of the time, so a large state that changes quickly gets fewer snapshots.
     """
     snapshot_log_bytes_since_last: int = 64 * 1024 * 1024
-    """A snapshot is also taken once the new log entries reach both this size and that of the last
-    snapshot.
+    """A snapshot is also taken once new log entries total this many bytes, or the last snapshot's size if
+    larger.
     """
     snapshot_max_chunk_size_bytes: int = 1024 * 1024
     """The most bytes of a snapshot in one message."""

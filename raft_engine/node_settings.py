@@ -38,7 +38,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "86400",
     ),
     "state_machine.kind": Setting(
-        'Where the key-value store keeps its data: `"disk"` or `"memory"`. Nodes of one cluster may differ.', '"disk"'
+        'Where the key-value store keeps its data: `"disk"` or `"memory"`. Each node may choose differently.', '"disk"'
     ),
     "security.tokens": Setting(
         "File with one token a line: `role name sha256:HEX`. It must be writable only by its owner. It is read again when it changes.",

@@ -421,7 +421,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: On the leader, the age of the oldest entry that each member has yet to store.
             The leader's own value also covers committed entries not yet applied.
-        stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
+        stalled_members: On the leader, the members whose `waiting_ms` has reached `stall_timeout_ms`, and
             the leader itself while it is out of service.
     """
 
@@ -562,7 +562,7 @@ class BarrierReply(msgspec.Struct, frozen=True):
 class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
     """The description of a backup. If `observed` is false, the backup is still being created, and
     the other fields are null.
-    If `current` is true, a quorum confirmed that it contains every write acknowledged before
+    If `current` is true, a quorum confirmed that the backup contains every write acknowledged before
     `taken_at`.
     `sha256` covers the whole file; it and `size_bytes` are null for a stream.
     """
@@ -671,7 +671,7 @@ class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class KeyValueList(msgspec.Struct, frozen=True):
-    """One page of keys. Pass `next` as `after` to get the next page; it is null on the last. For a
+    """One page of keys. Pass `next` as `after` to get the next page; `next` is null on the last page. For a
     key that is not UTF-8, use `next_base64`.
     """
 

@@ -28,8 +28,8 @@ _BACK_S: Final = 120.0
 def apply(
     session: Session,
     package: Annotated[Path | None, option("--package PATH", "Install this wheel, or directory of wheels.")] = None,
-    backups_on: Annotated[str | None, option("--backups-on NODE", "Run daily backups on this node, or on none.")] = None,
-    repairs_on: Annotated[str | None, option("--repairs-on NODE", "Run automatic repairs on this node, or on none.")] = None,
+    backups_on: Annotated[str | None, option("--backups-on NODE", "Node for daily backups, or the word none.")] = None,
+    repairs_on: Annotated[str | None, option("--repairs-on NODE", "Node for automatic repairs, or the word none.")] = None,
     no_init: Annotated[bool, option("--no-init", "Leave new nodes empty, for a restore.")] = False,
     directory: CertDirOption = None,
 ) -> None:

@@ -88,7 +88,7 @@ def add(
     from_kubeadm: Annotated[
         bool, option("--from-kubeadm", "Take endpoints, certificates and data directory from etcd's static pod.")
     ] = False,
-    manifest: Annotated[Path | None, argument("[MANIFEST]", f"For --from-kubeadm; default: {MANIFEST}.")] = None,
+    manifest: Annotated[Path | None, argument("[MANIFEST]", f"Manifest for --from-kubeadm; default: {MANIFEST}.")] = None,
 ) -> None:
     """Add a context for the endpoints given with --endpoint."""
     path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage").absolute()

@@ -23,7 +23,7 @@ _SECONDS = len("2026-01-01T00:00:00")
 
 def history(
     session: Session,
-    since: Annotated[str | None, option("--since TIME", "Only the last 30m, 12h, 7d, …")] = None,
+    since: Annotated[str | None, option("--since TIME", "Maximum age of events, such as 12h or 7d.")] = None,
     kind: Annotated[
         list[str] | None, option("--kind KIND", "Kind of event to show: election, members, action or start; repeatable.")
     ] = None,

@@ -165,7 +165,7 @@ def import_keys(
     file: Annotated[Path, argument("FILE|-", "Lines of JSON; - reads stdin.")],
     missing: Annotated[bool, option("--missing", "Import only keys that the cluster does not have.")] = False,
 ) -> None:
-    """Write the keys and values from a file of kv export.
+    """Write the keys and values that kv export saved.
 
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.

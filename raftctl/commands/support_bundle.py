@@ -34,7 +34,7 @@ from raftctl.views.cluster import cluster_data
 _OTHER_NAME = "name another file"
 
 
-@timeout_means(10.0, "Time for each part")
+@timeout_means(10.0, "Time limit for collecting each item")
 def support_bundle(
     session: Session,
     file: Annotated[

@@ -82,7 +82,7 @@ def purge_log(
 ) -> None:
     """Delete log entries that a snapshot covers.
 
-    The disk space is given back. On a terminal, the plan includes a snapshot if one is needed.
+    This frees disk space. On a terminal, the plan includes a snapshot if one is needed.
     """
     index, offers = triggers.UPTO_SNAPSHOT if upto == "snapshot" else int(upto), is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)

@@ -32,7 +32,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     driver: str = "http"
     """`http`, `ssh`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
     stop: str | None = None
-    """Command that stops the node. These commands need `driver = "command"`."""
+    """Command that stops the node. All node commands need `driver = "command"`."""
     wipe: str | None = None
     """Command that wipes the node."""
     restore: str | None = None
@@ -44,7 +44,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     check: str | None = None
     """Read-only command that tests whether the other commands can work. It runs before the first change."""
     time_limit: str | None = None
-    """Time limit of each of these commands; default 5m."""
+    """Time limit of each command; default 5m."""
     member: str | None = None
     """The etcd member's name, which raftctl fills in."""
 
@@ -59,7 +59,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     user: str | None = None
     """etcd user name."""
     password_file: str | None = None
-    """File with the password of that user."""
+    """File with the etcd user's password."""
     cluster_id: str | None = None
     """Id of the cluster; nothing is sent to another cluster. Default: the cluster that the context
     has reached before.
@@ -71,7 +71,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     cert: str | None = None
     """Certificate of this client."""
     key: str | None = None
-    """Key of that certificate. Default: the `.key` file next to the certificate."""
+    """Private key for `cert`. Default: the `.key` file next to the certificate."""
     timeout: str | None = None
     """Time limit of a command; its `--help` shows the default."""
     request_timeout: str | None = None
@@ -89,7 +89,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     also overrides the default driver that raftctl wrote into `nodes`.
     """
     nodes: dict[int, NodeEntry] = {}
-    """How runbooks treat each node, by id: the next table."""
+    """How runbooks treat each node, by id; see the next table."""
 
 
 class ConfigFile(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
@@ -98,7 +98,7 @@ class ConfigFile(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fie
     current_context: str | None = None
     """The default context."""
     contexts: dict[str, ContextEntry] = {}
-    """Clusters by name: the next table."""
+    """Clusters by name; see the next table."""
 
 
 def read_config() -> ConfigFile:

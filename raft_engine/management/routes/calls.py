@@ -52,8 +52,8 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
-    """`data`: the encoded query. The node waits up to `watch_ms` for a result that differs from
-    `unless`. For a result above 4 KiB, `unless` may be its SHA-256. `version`: as for a command.
+    """`data` is the encoded query. The node waits up to `watch_ms` for a result that differs from
+    `unless`. For a result above 4 KiB, `unless` may be its SHA-256. `version` is the encoding's version.
     """
 
     data: bytes
@@ -63,7 +63,7 @@ class QueryRequest(Mutation, frozen=True, kw_only=True):
 
 
 class CallReply(outcome.Reply, frozen=True, omit_defaults=True):
-    """`value`: the encoded result. If the method raised an exception, `error` is the name of its
+    """`value` is the encoded result. If the method raised an exception, `error` is the name of its
     type, `origin` is `module:name` of that type, and `text` is its message.
     """
 
@@ -89,7 +89,7 @@ class BatchItem(Struct, frozen=True, omit_defaults=True):
 
 
 class BatchReply(Struct, frozen=True):
-    """`replies`: one for each call, in the order of the request."""
+    """`replies` has one reply per call, in request order."""
 
     replies: list[BatchItem]
 

@@ -42,7 +42,7 @@ KV_ENDPOINTS: Final = (
     _write(
         method="PUT",
         path=ITEM,
-        summary="Write a value. The reply follows when it is durable on a quorum and applied here.",
+        summary="Write a value. The node replies once the write is durable on a quorum and applied locally.",
         request=OCTETS,
         headers=_CONDITIONS,
     ),

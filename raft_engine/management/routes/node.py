@@ -53,7 +53,7 @@ async def start_raft(call: Call) -> Reply:
 @routes.add(
     "POST /v1/node/wipe",
     Role.ADMIN,
-    "Move the log, snapshots and state machine aside, keeping the vote. Only while the engine is stopped.",
+    "Move the log, snapshots and state machine aside, keeping the vote. The engine must be stopped.",
     replies={200: schema.WipeReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
@@ -74,7 +74,7 @@ async def wipe(call: Call, body: schema.WipeRequest) -> Reply:
 @routes.add(
     "POST /v1/node/restore",
     Role.ADMIN,
-    "Undo a wipe, unless entries were acknowledged since. Only while the engine is stopped.",
+    "Undo a wipe, unless the node has since acknowledged entries. The engine must be stopped.",
     replies={200: schema.RestoreReply},
     codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )
@@ -90,7 +90,7 @@ async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
 @routes.add(
     "POST /v1/node/retire",
     Role.ADMIN,
-    "Retire the whole data directory, including the vote, and start empty with a new incarnation. Use it for an older copy.",
+    "Move an outdated data directory aside, including the vote, and start empty with a new incarnation.",
     replies={200: schema.ActionReply},
     codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
 )
@@ -134,7 +134,7 @@ async def list_retired(call: Call) -> Reply:
 @routes.add(
     "POST /v1/node/remove-retired",
     Role.ADMIN,
-    "Delete retired data, unless it may be a write's only copy. If an undo may need it, pass `discard`.",
+    "Delete retired data, unless it may be a write's only copy. If a rollback may need the data, pass `discard`.",
     replies={200: schema.ActionReply},
     codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )

@@ -49,7 +49,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",
     "prefix": "Only keys that begin with this prefix.",
     "limit": "Maximum number of items; default 100.",
-    "after": "Only keys after this one: `next` of the previous reply.",
+    "after": "List or delete keys after this key. Pass `next` from the previous reply.",
     "upto_revision": "Required. A key with a higher revision is kept. Take it from X-Raft-Applied of an earlier read.",
     "packed": "Return only rows, revisions, keys or a count, in msgpack, for up to 20,000 keys (docs/http-api.md).",
     "prefix_base64": "The same as prefix, for keys that are not UTF-8.",
@@ -67,7 +67,7 @@ _HEADERS: Final[dict[str, str]] = {
 routes: Final = Routes()
 
 
-@routes.add("GET /openapi.json", Role.MONITOR, "This description.", replies={200: "application/json"})
+@routes.add("GET /openapi.json", Role.MONITOR, "The OpenAPI description of this API.", replies={200: "application/json"})
 async def describe(_call: Call) -> Reply:
     return Reply(200, description_json())
 

@@ -114,8 +114,8 @@ def exposition(context: Context, counts: Counts) -> str:
 def _consensus(metrics: RaftMetrics, page: _Page) -> None:
     """Add the vote, the membership, and the operations that are under way."""
     vote, effective = metrics.vote, metrics.membership
-    page.gauge("raft_vote_term", "Term of the vote.", vote.term)
-    page.gauge("raft_vote_for", "Id of the node that the vote was given to, or 0.", vote.node_id)
+    page.gauge("raft_vote_term", "Term of this node's vote.", vote.term)
+    page.gauge("raft_vote_for", "Id of the node that this node voted for, or 0.", vote.node_id)
     text = "1 if this node voted for the known leader of the term."
     page.gauge("raft_vote_committed", text, vote.committed)
     page.gauge("raft_membership_log_index", "Index of the entry that set the effective membership.", effective.log_id.index)
@@ -175,7 +175,7 @@ def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Pag
     labelled = [({"which": which, "node": node, "subject": one.subject}, one) for which, node, one in known]
     text = "When a certificate in use expires, as a Unix time. `which`: own, intermediate, ca or peer."
     page.gauges("raft_tls_not_after_seconds", text, [(labels, one.not_after) for labels, one in labelled])
-    text = "When a certificate should be renewed: 30 days before it expires, or after three quarters of a shorter lifetime."
+    text = "When a certificate should be renewed: 30 days before expiry or at 75% of its lifetime, whichever is later."
     page.gauges("raft_tls_renewal_due_seconds", text, [(labels, one.renewal_due) for labels, one in labelled])
     trusted = [
         ({"subject": one.subject, "fingerprint": one.fingerprint}, one.not_after)
@@ -192,7 +192,7 @@ def _store(store: KeyValueStore, counts: Counts, page: _Page) -> None:
     page.gauge("raft_kv_idempotency_keys", "Stored idempotency keys.", store.remembered_count)
     page.gauge("raft_kv_views", "Snapshots and digests that are being computed.", store.view_count)
     if (backed_up_at := counts.backed_up_at) is not None:
-        text = "Unix time of the last recorded backup; missing without one."
+        text = "Unix time of the last recorded backup; absent if none was recorded."
         page.gauge("raft_backup_timestamp_seconds", text, backed_up_at)
 
 

@@ -51,7 +51,7 @@ async def compare_tokens(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/may-write",
     Role.WRITE,
-    "The settings in use, only for a client that may write. A dry run uses this to check its role.",
+    "The settings in use, only for a client that may write. Dry runs use this to check the client's role.",
     replies={200: schema.Settings},
 )
 async def may_write(call: Call) -> Reply:

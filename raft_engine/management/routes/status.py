@@ -49,7 +49,7 @@ async def metrics_text(call: Call) -> Reply:
 @routes.add(
     "GET /v1/status",
     Role.MONITOR,
-    "The status of this node. With `since` and `wait`, it waits for a change, and replies 304 on timeout.",
+    "The status of this node. With `since` and `wait`, the node waits for a change, and replies 304 on timeout.",
     query=("since", "wait"),
     default_wait_s=0.0,
     replies={200: schema.Status, 304: ""},
