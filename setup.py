@@ -89,6 +89,12 @@ COMPILED = (
 APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
 BLOCK_READER = Extension("raft_engine.kv._blocks", ["raft_engine/kv/_blocks.c"], libraries=["z"], optional=True)
 """Left out where the headers of SQLite or zlib are missing."""
+MYPY_FLAGS = (
+    "--config-file=",
+    "--ignore-missing-imports",
+    "--follow-imports=silent",  # the mypy of a build may object to a module that is not compiled at all
+    "--no-error-summary",
+)
 COMPILER_FLAGS = (
     "-Wno-error",  # a warning that only a newer compiler knows is no reason to fail
     "-fvisibility=hidden",  # modules call each other directly
@@ -119,7 +125,7 @@ def extensions() -> list[Extension]:
         sys.exit("error: RAFT_ENGINE_COMPILED=1 needs mypy\nhint: pip install mypy, and pip's --no-build-isolation")
     found = {str(path.relative_to(ROOT)) for pattern in COMPILED for path in ROOT.glob(pattern)}
     made: list[Extension] = mypycify(
-        ["--config-file=", "--ignore-missing-imports", "--no-error-summary", *sorted(found - NOT_COMPILED)],
+        [*MYPY_FLAGS, *sorted(found - NOT_COMPILED)],
         opt_level="2",
         multi_file=True,
         debug_level="0",
