@@ -281,6 +281,8 @@ def _changes_of(exchange):
     if path == "kv":
         keys = [one.get("key") or base64.b64decode(one["key_base64"]).decode() for one in body["ops"]]
         return [("kv", key) for key in keys if not key.startswith("raftctl/")]
+    if kind == "purge-log" and machine.metrics is not None and body["upto"] <= machine.metrics.purged.index:
+        return [("delete-spare-files", machine.id)]
     if path == "membership/voters":
         metrics = machine.metrics
         now = set(metrics.membership.membership.configs[-1]) if metrics and metrics.membership.membership.configs else set()

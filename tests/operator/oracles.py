@@ -200,7 +200,9 @@ def _judge_changes(world, command):
             world.fail("untrue", f"{command} reports changed: {changed}, and has caused {command.changes}")
     if not command.changes:
         return
-    if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
+    is_mild = all(kind == "delete-spare-files" for kind, _ in command.changes) and not command.was_asked
+    asks = "" if is_mild else command.promise.asks
+    if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
     is_in_part |= command.name == "purge-log" and all(change[0] == "snapshot" for change in command.changes)

@@ -214,7 +214,7 @@ def _purge(world, command):
     is_sound = upto > 0 and all(ends.get(node) and world.role(node) for node in nodes) and not command.has("--strict")
     if command.has("--all") and not command.is_quiet:
         effects = {}
-    kinds = ("purge-log", "snapshot")[: 1 + (command.has("--snapshot") or _is_asked(command))]
+    kinds = ("purge-log", "delete-spare-files", "snapshot")[: 2 + (command.has("--snapshot") or _is_asked(command))]
     return Promise(
         {(kind, ANY if command.has("--all") else command.node) for kind in kinds}, effects, asks="yes", is_sound=is_sound
     )
@@ -429,7 +429,7 @@ def _drain(world, command):
 
 @promises("runbook run")
 def _runbook(world, command):
-    kinds = ("snapshot", "purge-log", "runtime-config", "stop-raft", "start-raft")
+    kinds = ("snapshot", "purge-log", "delete-spare-files", "runtime-config", "stop-raft", "start-raft")
     return Promise(_HANDS_OVER | {(kind, ANY) for kind in kinds}, asks="yes")
 
 

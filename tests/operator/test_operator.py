@@ -42,6 +42,13 @@ def test_rejoin_may_drain_a_drained_node_again():
 
 
 @pytest.mark.full
+def test_repeated_purge_may_delete_spare_files_unconfirmed():
+    ended = simulate("--seed", 1798537207, "--only", "p4,p5,14,24", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "delete-spare-files" in ended.stdout
+
+
+@pytest.mark.full
 def test_seed_gives_the_same_run_twice():
     first, second = (simulate("--seed", 3, "--rough", "--focus", "rejoin-node") for _ in range(2))
     assert "rejoin-node" in first.stdout
