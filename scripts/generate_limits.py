@@ -131,7 +131,7 @@ LIMITS: Final = {
             f"{state.SESSIONS_MAX:,}",
             (
                 "The least recently used session is dropped, and its process opens another. "
-                "Only a call that was being retried at that moment raises `OutcomeUnknown`. "
+                "If that process was retrying a call, the call raises `OutcomeUnknown`. "
                 "A session keeps the result of a call for 11 to 22 minutes."
             ),
         ),

@@ -519,7 +519,7 @@ class HealthLimits(msgspec.Struct, frozen=True):
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The health of the cluster. `reachable` is the number of voters that run the expected
-    incarnation, are reached by their leader, and are not recovering, excluded or stalled.
+    incarnation, respond to their leader, and are not recovering, excluded or stalled.
     `failure_tolerance` is how many of them may fail.
 
     During a joint change the numbers are those of the voter set that tolerates fewer failures.
@@ -586,7 +586,7 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """SHA-256 of the replicated state after applying `index`. Only digests of the same `program` are comparable.
+    """SHA-256 of the replicated state after applying `index`. Compare digests only if their `program` fields match.
     For a replicated class, `parts` has the digest of each attribute.
     """
 

@@ -285,7 +285,7 @@ def get(
 ) -> None:
     """Print one value from a backup. Needs no cluster.
 
-    A pipe gets the exact bytes. If the backup is damaged, the value is still printed as long as its own
+    Piped output is byte-exact. If the backup is damaged, the value is still printed as long as its own
     checksum matches.
 
     Exit codes: 13 no such key, 14 the backup is damaged.

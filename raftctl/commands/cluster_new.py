@@ -68,7 +68,7 @@ def new(
     """Write the files for each machine of a secure cluster.
 
     This also creates the CA, the admin's certificate and the context. Run it again in the same
-    directory to add machines, or to correct a host whose node is not a member yet.
+    directory to add machines, or to correct a machine's address before its node joins.
     """
     if {".", ":"} & {*name}:
         hint = Advice("write the cluster's name before the hosts", Command("cluster new", "orders", HOST))

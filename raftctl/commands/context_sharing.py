@@ -50,7 +50,7 @@ def export(
     """Write one file that gives a colleague access to the cluster.
 
     The file holds the endpoints and the CA certificate of the context, and the credential that you pass
-    with --cert or --token-file. Your own credential is not included, and the key of a CA or a node is refused.
+    with --cert or --token-file. Your own credential is not included. raftctl refuses to export CA or node keys.
     """
     flags, settings = session.flags, session.settings
     name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file

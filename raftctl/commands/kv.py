@@ -78,7 +78,7 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
 
 @timeout_means(_TRY_FOR_S)
 def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "linearizable") -> None:
-    """Print a value. A pipe gets its exact bytes."""
+    """Print a value. Piped output is byte-exact."""
     _check_consistency(consistency)
     try:
         found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))

@@ -125,8 +125,8 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """List every token and client certificate, with the id that revokes it.
 
     The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing, or with
-    --context or --endpoint. Nodes never reveal a token's hash, so a token's id is shown only for nodes whose
-    tokens file equals the local one. A certificate's expiry is shown if certs/ has that certificate.
+    --context or --endpoint. Nodes never reveal a token's hash. Token ids therefore appear only if the node's
+    tokens file matches your local copy. A certificate's expiry is shown if certs/ has that certificate.
     """
     asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
     own: list[TokenLine] = []

@@ -36,7 +36,7 @@ def elect(
 ) -> None:
     """Make a node start an election.
 
-    On a terminal, raftctl offers to replace a working leader. A script, or a command with --yes, needs --force for that.
+    On a terminal, raftctl offers to replace a working leader. In scripts or with --yes, that requires --force.
     """
     observed = session.observe(full_timeout_for=[node] if node else ())
     replaces = force or (not pre_vote and observed.leader is not None and is_interactive(session.settings))
@@ -107,7 +107,7 @@ def allow_next_revert(
     """Let a node that lost data rejoin, once.
 
     Normally, use rejoin-node, which does this for you. Stop the node first. The permission ends when it
-    is used, when the node acknowledges a new entry, after --ttl, or when the leader changes.
+    is used, --ttl expires, the leader changes, or the node acknowledges a new entry.
     """
     observed = session.observe_with_leader()
     ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)

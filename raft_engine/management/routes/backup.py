@@ -65,7 +65,7 @@ async def new_cluster(call: Call, body: schema.NewClusterRequest) -> Reply:
 @routes.add(
     "POST /v1/backup",
     Role.OPERATE,
-    "Create a backup with every write acknowledged so far, to download by its id. 202 means that it is not finished yet.",
+    "Create a backup of all acknowledged writes, and return its download id. Status 202 means the backup is unfinished.",
     query=("wait", "forward"),
     replies={200: schema.BackupReply, 202: schema.BackupReply},
     codes=_BEGIN_CODES,

@@ -54,7 +54,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
 @routes.add(
     "GET /v1/digest",
     Role.READ,
-    "SHA-256 of the state machine: now, or at a barrier that had `digest` set.",
+    "Return the SHA-256 of the current state, or of the state at a barrier created with `digest`.",
     query=("at", "wait"),
     replies={200: schema.DigestReply},
     codes=("digest_not_available", "timed_out"),

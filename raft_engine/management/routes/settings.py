@@ -51,7 +51,7 @@ async def compare_tokens(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/may-write",
     Role.WRITE,
-    "The settings in use, only for a client that may write. Dry runs use this to check the client's role.",
+    "The settings in use. Dry runs call this route to check that the client may write.",
     replies={200: schema.Settings},
 )
 async def may_write(call: Call) -> Reply:
