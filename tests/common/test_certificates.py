@@ -50,7 +50,7 @@ def test_a_certificate_is_renewed_in_its_last_quarter_or_month(authority, days, 
 
 
 @pytest.mark.slow
-@settings(max_examples=examples(200), derandomize=True, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(data=st.data())
 def test_damaged_certificates_raise_only_value_errors(authority, data):
     der = bytearray(ssl.PEM_cert_to_DER_cert(authority.pem.decode()))
@@ -62,7 +62,7 @@ def test_damaged_certificates_raise_only_value_errors(authority, data):
         return
 
 
-@settings(max_examples=examples(200), derandomize=True, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.binary(max_size=100))
 def test_random_bytes_raise_only_value_errors(data):
     try:

@@ -301,7 +301,7 @@ def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
 
 
 @pytest.mark.slow
-@settings(max_examples=examples(200), derandomize=True, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(data=st.data())
 def test_openssl_finds_the_same_certificates_in_a_regular_file(authority, data):
     pieces = st.sampled_from([authority.pem, authority.pem.rstrip(), b"\n", b"\r\n", b" ", b"text", b"\xef\xbb\xbf"])

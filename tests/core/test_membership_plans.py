@@ -86,7 +86,7 @@ def ask(node: Node, request: Request):
     )
 
 
-@settings(max_examples=examples(300), deadline=None, derandomize=True)
+@settings(max_examples=examples(300), deadline=None)
 @given(requests)
 def test_a_request_comes_to_what_it_says_or_is_refused_and_changes_nothing(request: Request):
     node = leader(membership=members(*VOTERS, learners=LEARNERS), config={"removed_leader_step_down_ms": -1})

@@ -357,7 +357,7 @@ _ODD_KEYS = st.lists(st.sampled_from([b"a", b"\n", b"\0", b"\xff"]), min_size=1,
 
 
 @pytest.mark.slow
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], derandomize=True, deadline=None)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(
     st.sets(_ODD_KEYS), st.dictionaries(_ODD_KEYS, st.booleans()), st.sampled_from([b"", b"a", b"\xff"]), st.integers(1, 4)
 )

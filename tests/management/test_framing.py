@@ -67,9 +67,7 @@ def stored(node: FakeNode) -> list:
 
 
 @pytest.mark.slow
-@settings(
-    max_examples=examples(100), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+@settings(max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     requests=st.lists(st.one_of(puts, puts, others), min_size=1, max_size=6), at=st.lists(st.integers(0, 20_000), max_size=8)
 )

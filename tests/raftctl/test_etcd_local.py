@@ -25,7 +25,7 @@ CLUSTER = "m1=http://a:1,m2=http://b:1,m2=http://b:2"
 
 
 @pytest.mark.slow
-@settings(max_examples=examples(150), derandomize=True)
+@settings(max_examples=examples(150))
 @given(OPTIONS)
 def test_options_are_read_however_they_are_written(options):
     words = ["etcd"]

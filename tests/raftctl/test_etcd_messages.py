@@ -21,13 +21,13 @@ VALUES = st.one_of(st.integers(1, 2**64 - 1), st.binary(min_size=1, max_size=300
 
 
 @pytest.mark.slow
-@settings(max_examples=examples(100), derandomize=True)
+@settings(max_examples=examples(100))
 @given(st.dictionaries(st.integers(1, 2**20), VALUES, max_size=8))
 def test_a_message_is_read_as_it_was_written(fields: dict[int, int | bytes]):
     assert decode(encode(fields)) == {number: [value] for number, value in fields.items()}
 
 
-@settings(max_examples=examples(200), derandomize=True)
+@settings(max_examples=examples(200))
 @given(st.binary(max_size=60))
 def test_damaged_replies_are_one_kind_of_error(data: bytes):
     for read in (status_of, members_of, header_of):

@@ -197,14 +197,14 @@ _BYTES = st.binary() | st.text().map(str.encode)
 
 
 @pytest.mark.slow
-@settings(derandomize=True, deadline=None)
+@settings(deadline=None)
 @given(st.dictionaries(_BYTES.filter(bool), _BYTES))
 def test_any_keys_and_values_survive_the_round_trip(items):
     lines = b"".join(encode_line(key, value) for key, value in items.items())
     assert sorted(items.items()) == list(read_sorted(stream_of(lines), "file"))
 
 
-@settings(derandomize=True, deadline=None)
+@settings(deadline=None)
 @given(st.integers(0, len(GOOD)), st.binary(max_size=4))
 def test_a_damaged_line_is_read_or_refused(place, damage):
     try:

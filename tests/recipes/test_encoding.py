@@ -34,7 +34,7 @@ VALUES = st.recursive(
 )
 
 
-@settings(max_examples=examples(60), deadline=None, derandomize=True)
+@settings(max_examples=examples(60), deadline=None)
 @given(state=st.dictionaries(st.text(max_size=5), VALUES, max_size=20))
 def test_slices_are_the_same_bytes_as_the_whole(state):
     slice_was, sorted_was = plain.SLICE, kinds.SLICE
