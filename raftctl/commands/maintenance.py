@@ -42,7 +42,7 @@ def drain(
 ) -> None:
     """Move leadership off a node, and keep it from campaigning.
 
-    On etcd, the member can be elected again at any time.
+    On etcd, drain only moves leadership: the member can be elected again.
     """
     if session.settings.engine is Engine.ETCD:
         perform(session, [etcd_members.drain(session, session.observe_with_leader(), node)])
