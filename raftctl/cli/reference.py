@@ -31,7 +31,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", "The word `trigger` is optional, also before `purge-log`.", ""]
+                yield from [f"### {name}", "", "These commands and `purge-log` work with or without `trigger`.", ""]
             if name == "explain":
                 yield from _explain(command)
             else:
@@ -68,7 +68,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "## Common options",
         "",
         "Every command accepts these options, before or after its name, and ignores those that do not apply.",
-        "`--timeout` is listed again wherever its default or meaning differs.",
+        "A command's section lists `--timeout` if its default or meaning differs.",
         "Name a node with `--node`. If a command has no other arguments, the node can also be its argument:",
         "`drain 3` and `drain --node 3` are the same.",
     ]
@@ -83,7 +83,7 @@ def _exit_codes() -> Iterator[str]:
 
 
 def _former_names() -> Iterator[str]:
-    yield from ["## Deprecated names in JSON", "", "Documents of `-o json` have these fields under both names.", ""]
+    yield from ["## Deprecated names in JSON", "", "`-o json` prints these fields under their new and old names.", ""]
     yield from ["| document | field | deprecated |", "|---|---|---|"]
     for kind, names in FORMER_NAMES.items():
         yield from (f"| `{kind}` | `{name}` | `{former}` |" for name, former in names.items())

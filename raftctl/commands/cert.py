@@ -168,7 +168,7 @@ def client(
     """Create client certificates, signed by the CA.
 
     The tokens file on the nodes gives each client a role. --role updates the tokens file in the
-    certificate directory; cluster apply brings that file to the nodes.
+    certificate directory; `cluster apply` copies that file to the nodes.
     """
     if role is not None:
         check_role(role)

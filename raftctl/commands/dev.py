@@ -41,9 +41,9 @@ def up(
     ] = 9101,
     tls: Annotated[bool, option("--tls", "Create certificates, and require TLS.")] = False,
 ) -> None:
-    """Start a cluster on this machine, and add the context dev for it.
+    """Start a cluster on this machine, and add a context named dev.
 
-    A cluster that was stopped continues with its data.
+    A stopped cluster restarts with its existing data.
     """
     path = sandbox_path(directory)
     if session.flags.dry_run:

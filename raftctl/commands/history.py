@@ -34,7 +34,7 @@ def history(
     """List elections, membership changes and operators' actions.
 
     The list is merged from the audit logs of all nodes that answer, and needs no leader. A runbook run
-    is one line; -o wide shows its steps. This command needs the role operate.
+    takes one line; -o wide shows its steps. This command needs the role operate.
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")

@@ -46,7 +46,7 @@ def rejoin_node(
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    A healthy or damaged node keeps its vote. A node whose directory is empty or an old copy joins as a new member.
+    A healthy or damaged node keeps its vote. If a node's directory is empty or an old copy, it joins as a new member.
     The leader's data is first checked against another voter. The rebuilt node is verified too.
     The command is safe to repeat, and finishes a run that was killed.
     It needs the role admin.

@@ -44,7 +44,7 @@ def remove(
 ) -> None:
     """Delete retired data.
 
-    Refused while a run is unfinished, or a voter is down. Data that may be the only copy of a
+    raftctl refuses while a run is unfinished or a voter is down. Data that may be the only copy of a
     write is never deleted. The exit code is 10 if a node was skipped.
     """
     observed = session.observe_with_leader()

@@ -124,7 +124,7 @@ def _row(line: TokenLine) -> _Row:
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """List every token and client certificate, with the id that revokes it.
 
-    The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing, or with
+    The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing or you pass
     --context or --endpoint. Nodes never reveal a token's hash. Token ids therefore appear only if the node's
     tokens file matches your local copy. A certificate's expiry is shown if certs/ has that certificate.
     """
@@ -190,7 +190,7 @@ def revoke(
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.
 
-    A name selects all credentials of that owner. The credentials stay valid until cluster apply delivers
+    Name an owner to remove all their credentials. The credentials stay valid until cluster apply delivers
     the file to every node.
     """
     folder = folder_at(session, directory)

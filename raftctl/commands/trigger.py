@@ -107,7 +107,7 @@ def allow_next_revert(
     """Let a node that lost data rejoin, once.
 
     Normally, use rejoin-node, which does this for you. Stop the node first. The permission ends when it
-    is used, --ttl expires, the leader changes, or the node acknowledges a new entry.
+    is used or --ttl expires. It also ends if the leader changes or the node acknowledges a new entry.
     """
     observed = session.observe_with_leader()
     ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)
