@@ -412,7 +412,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         continues: After a recovery, the last entry kept from each replaced cluster, by cluster id.
         run: The running or interrupted runbook, as far as this node knows.
         out_of_service: The reason why the node serves no reads or writes although it votes.
-            The field is null if the node serves.
+            The field is null if the node is in service.
         scrub: The result of the last scrub. The field is null before the first scrub.
         excluded: The code of the alarm that excludes this node from every quorum.
             The field is null if there is no such alarm.
@@ -522,7 +522,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     incarnation, respond to their leader, and are not recovering, excluded or stalled.
     `failure_tolerance` is how many of them may fail.
 
-    During a joint change the numbers are those of the voter set that tolerates fewer failures.
+    In a joint configuration, the numbers describe whichever voter set tolerates fewer failures.
     """
 
     cluster: str
@@ -564,7 +564,7 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
     the other fields are null.
     If `current` is true, a quorum confirmed that the backup contains every write acknowledged before
     `taken_at`.
-    `sha256` covers the whole file; it and `size_bytes` are null for a stream.
+    `sha256` covers the whole file. For a stream, `sha256` and `size_bytes` are null.
     """
 
     id: str
@@ -577,8 +577,8 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NewClusterReply(msgspec.Struct, frozen=True):
-    """The progress of an upload. Continue at `received_bytes`. `cluster_id` names the cluster that
-    began with the backup, and is null until the backup is complete.
+    """The progress of an upload. Continue at `received_bytes`. `cluster_id` names the cluster created
+    from the backup, and is null until the upload is complete.
     """
 
     received_bytes: int

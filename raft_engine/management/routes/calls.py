@@ -43,7 +43,7 @@ _ANY_CALL: Final = (
 
 
 class CommandRequest(Mutation, frozen=True, kw_only=True):
-    """`data` is an encoded command, optionally with a session and sequence number, or a request
+    """`data` is an encoded command (optionally with a session and sequence number) or a request
     to open a session. `version` is the encoding's version, omitted for plain calls.
     """
 
@@ -53,7 +53,7 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
     """`data` is the encoded query. The node waits up to `watch_ms` for a result that differs from
-    `unless`. For a result above 4 KiB, `unless` may be its SHA-256. `version` is the encoding's version.
+    `unless`. For a result above 4 KiB, `unless` may be the result's SHA-256. `version` is the encoding's version.
     """
 
     data: bytes

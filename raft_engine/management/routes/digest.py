@@ -54,7 +54,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
 @routes.add(
     "GET /v1/digest",
     Role.READ,
-    "Return the SHA-256 of the current state, or of the state at a barrier created with `digest`.",
+    "Return the SHA-256 of the current state, or of the state at a barrier that had `digest` set.",
     query=("at", "wait"),
     replies={200: schema.DigestReply},
     codes=("digest_not_available", "timed_out"),

@@ -86,7 +86,7 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
 @routes.action(
     "POST /v1/membership/voters",
     Role.ADMIN,
-    "Change the voters by joint consensus; every new voter must be a learner. Leader only.",
+    "Change the voters by joint consensus; every new voter must already be a learner. Leader only.",
     codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
 )
 async def change_voters(call: Call, body: schema.VotersRequest) -> Reply:

@@ -50,7 +50,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "prefix": "Only keys that begin with this prefix.",
     "limit": "Maximum number of items; default 100.",
     "after": "List or delete keys after this key. Pass `next` from the previous reply.",
-    "upto_revision": "Required. A key with a higher revision is kept. Take it from X-Raft-Applied of an earlier read.",
+    "upto_revision": "Required. Keys with a higher revision are kept. Pass the X-Raft-Applied of an earlier read.",
     "packed": "Return only rows, revisions, keys or a count, in msgpack, for up to 20,000 keys (docs/http-api.md).",
     "prefix_base64": "The same as prefix, for keys that are not UTF-8.",
     "after_base64": "The same as after, for keys that are not UTF-8: `next_base64` of the previous reply.",

@@ -35,7 +35,7 @@ async def settings(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/compare",
     Role.ADMIN,
-    "The settings in use. The reply is 412 unless If-Match has the tokens file's tag (docs/internals/formats.md).",
+    "Return the settings in use, or 412 if If-Match lacks the tag of the tokens file (docs/internals/formats.md).",
     replies={200: schema.Settings},
     codes=("precondition_failed",),
     has_tag=True,

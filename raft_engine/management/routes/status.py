@@ -28,7 +28,7 @@ async def livez(_call: Call) -> Reply:
 @routes.add(
     "GET /readyz",
     Role.OPEN,
-    "The node can serve requests and has caught up with the leader; otherwise 503 with the reason.",
+    "Return 200 if the node can serve requests and has caught up with the leader, otherwise 503 with the reason.",
     replies={200: schema.ProbeReply},
     codes=("not_ready",),
 )
