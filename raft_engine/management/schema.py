@@ -651,7 +651,8 @@ class WriteReply(msgspec.Struct, frozen=True):
 
 class DeletionReply(msgspec.Struct, frozen=True):
     """The result of deleting one batch of keys. `kept_base64` lists the keys that are newer than
-    `upto_revision`. Pass `next_base64` as `after_base64` until it is null. A repeated request does no harm.
+    `upto_revision`. If `next_base64` is not null, send it as `after_base64` in the next request.
+    A repeated request does no harm.
     """
 
     deleted: int

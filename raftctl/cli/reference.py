@@ -31,7 +31,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", "These commands and `purge-log` work with or without `trigger`.", ""]
+                yield from [f"### {name}", "", "The word `trigger` is optional in these commands and `purge-log`.", ""]
             if name == "explain":
                 yield from _explain(command)
             else:
