@@ -4,8 +4,7 @@ A figure grows when the line through its second half rises by more than an allow
 that half to the other. The line is Theil and Sen's: the median of the slopes between all pairs of
 minutes, which neither a restart, which makes a process small again, nor one bad minute can bend.
 The first half is left out because caches, the idempotency keys that are remembered and the
-allocator fill up in it. The largest single step of memory is left out too, because a node's first
-rejoin adds about 15 MiB, and may fall into either half. A second step counts.
+allocator fill up in it.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from __future__ import annotations
 import os
 import statistics
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
-from itertools import combinations, pairwise
+from dataclasses import dataclass, field
+from itertools import combinations
 from pathlib import Path
 from typing import Final
 
@@ -140,21 +139,12 @@ def growth(node: int, name: str, samples: Sequence[Sample], minutes: float) -> G
     `name`.
     """
     later = [sample for sample in samples if sample.at_s >= minutes * MINUTE_S / 2]
-    points = by_minute(_without_largest_step(later), name)
-    values = [value for _, value in by_minute(later, name)] or [0.0]
+    points = [(float(minute), value) for minute, value in by_minute(later, name)]
+    values = [value for _, value in points] or [0.0]
     median, bound = statistics.median(values), BOUNDS[name]
     allowed = max(bound.least, bound.share * median)
     restarts = max(0, len({sample.pid for sample in later}) - 1)
     return Growth(node, name, values[0], median, values[-1], slope(points) * minutes / 2, allowed, restarts)
-
-
-def _without_largest_step(samples: Sequence[Sample]) -> list[Sample]:
-    """Return the samples as if the largest step of memory had been only as large as the second largest."""
-    steps = sorted((after.rss_mib - before.rss_mib, after.at_s) for before, after in pairwise(samples))
-    if len(steps) < 2:
-        return list(samples)
-    (second, _), (largest, at_s) = steps[-2:]
-    return [replace(one, rss_mib=one.rss_mib - largest + second) if one.at_s >= at_s else one for one in samples]
 
 
 def percentile(values: Sequence[float], share: float) -> float:

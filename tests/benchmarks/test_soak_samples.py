@@ -63,12 +63,6 @@ def test_what_fills_up_in_the_first_half_does_not_grow():
     assert not growth(1, "rss_mib", warming, 60).grows
 
 
-@pytest.mark.parametrize(("steps_at", "grows"), [([45], False), ([40, 50], True)])
-def test_one_step_of_memory_is_no_growth_but_two_are(steps_at, grows):
-    stairs = samples("rss_mib", lambda minute: 64.0 + 14.0 * sum(minute >= at for at in steps_at))
-    assert growth(1, "rss_mib", stairs, 60).grows is grows
-
-
 def test_noise_and_what_comes_and_goes_are_no_growth():
     dice = random.Random(1)
     saw = samples("rss_mib", lambda minute: 80.0 + 10.0 * (minute % 7) / 7 + dice.uniform(-1, 1))
