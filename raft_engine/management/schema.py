@@ -294,8 +294,8 @@ class BarrierRequest(Mutation, frozen=True, kw_only=True):
 
 
 class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One run of a node's engine: the incarnation, the count of process starts, and the count
-    of engine starts in that process.
+    """Identifies one run of a node's engine. `boot_count` counts process starts, and `engine_starts` counts
+    engine starts within the process.
     """
 
     incarnation: Name
@@ -402,27 +402,26 @@ class ScrubBody(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of one node. Only a leader has `replication`.
+    """The status of one node. Only a leader has `replication`, `waiting_ms` and `stalled_members`.
 
     Attributes:
         bootstrap_state: The value is `blank`, `prepared` or `started`.
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
-        continues: After a recovery, the last entry kept from each replaced cluster, by cluster id.
+        continues: The ids of the clusters that this one was recovered from, each with its last recovered entry.
         run: The running or interrupted runbook, as far as this node knows.
-        out_of_service: The reason why the node serves no reads or writes although it votes.
-            The field is null if the node is in service.
-        scrub: The result of the last scrub. The field is null before the first scrub.
-        excluded: The code of the alarm that excludes this node from every quorum.
-            The field is null if there is no such alarm.
+        out_of_service: Why the node refuses reads and writes, or null. A node that is out of service still
+            votes.
+        scrub: The result of the last scrub, or null.
+        excluded: The code of the alarm that excludes this node from every quorum, or null.
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store has none.
         deployment: How the node is run, so that a client can print commands that fit its machine.
-        waiting_ms: On the leader, the age of the oldest entry that each member has yet to store.
-            The leader's own value also covers committed entries not yet applied.
-        stalled_members: On the leader, the members whose `waiting_ms` has reached `stall_timeout_ms`, and
-            the leader itself while it is out of service.
+        waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader
+            itself, waiting to apply a committed entry also counts.
+        stalled_members: The members whose `waiting_ms` has reached `stall_timeout_ms`. A leader that is out of
+            service also lists itself.
     """
 
     cluster: str
@@ -480,7 +479,7 @@ class ClientBody(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """The settings of one node, by their full names in node.toml, and the clients that it admits."""
+    """A node's settings, named as in node.toml, and the clients that may access it."""
 
     node_id: int
     settings: dict[str, Any]
@@ -518,9 +517,9 @@ class HealthLimits(msgspec.Struct, frozen=True):
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """The health of the cluster. `reachable` is the number of voters that run the expected
-    incarnation, respond to their leader, and are not recovering, excluded or stalled.
-    `failure_tolerance` is how many of them may fail.
+    """The health of the cluster. `reachable` counts the voters that respond to their leader. A voter does not
+    count if it is recovering, excluded or stalled, or has an unexpected incarnation. `failure_tolerance` is how
+    many more voters may fail.
 
     In a joint configuration, the numbers describe whichever voter set tolerates fewer failures.
     """
@@ -586,8 +585,9 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """SHA-256 of the replicated state after applying `index`. Compare digests only if their `program` fields match.
-    For a replicated class, `parts` has the digest of each attribute.
+    """SHA-256 of the replicated state after applying `index`. `program` identifies the state machine's code.
+    Digests of different programs are not comparable. For a replicated class, `parts` has the digest of each
+    attribute.
     """
 
     index: int
@@ -650,9 +650,8 @@ class WriteReply(msgspec.Struct, frozen=True):
 
 
 class DeletionReply(msgspec.Struct, frozen=True):
-    """The result of deleting one batch of keys. `kept_base64` lists the keys that are newer than
-    `upto_revision`. If `next_base64` is not null, send it as `after_base64` in the next request.
-    A repeated request does no harm.
+    """The result of deleting one batch of keys. `kept_base64` lists the keys that were kept because they
+    changed after `upto_revision`. A repeated request does no harm.
     """
 
     deleted: int
@@ -682,8 +681,8 @@ class KeyValueList(msgspec.Struct, frozen=True):
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """RFC 9457, with a stable `code` for programs and a `hint` for people. `hint_steps` has
-    the same hint with its commands as argument lists. If `code` is deprecated, `present_code` is its new name.
+    """An error in the format of RFC 9457. `hint_steps` repeats `hint` for programs, with each command as an
+    argument list. If `code` is deprecated, `present_code` is its new name.
     """
 
     type: str

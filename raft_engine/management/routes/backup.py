@@ -77,7 +77,7 @@ async def begin(call: Call, body: schema.BackupRequest) -> Reply:
 @routes.add(
     "POST /v1/backup-stream",
     Role.OPERATE,
-    "Begin a streamed backup, which must be downloaded in order. Size and checksum come with its last parts.",
+    "Begin a streamed backup, which must be downloaded in order. The size and checksum are sent near the end of the download.",
     query=("wait", "forward"),
     replies={200: schema.BackupReply, 202: schema.BackupReply},
     codes=_BEGIN_CODES,

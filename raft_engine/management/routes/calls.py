@@ -43,8 +43,8 @@ _ANY_CALL: Final = (
 
 
 class CommandRequest(Mutation, frozen=True, kw_only=True):
-    """`data` is an encoded command (optionally with a session and sequence number) or a request
-    to open a session. `version` is the encoding's version, omitted for plain calls.
+    """`data` is either an encoded command or a request to open a session. A command may carry a session and a
+    sequence number. `version` is the encoding's version (default 3).
     """
 
     data: bytes
@@ -52,8 +52,9 @@ class CommandRequest(Mutation, frozen=True, kw_only=True):
 
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
-    """`data` is the encoded query. The node waits up to `watch_ms` for a result that differs from
-    `unless`. For a result above 4 KiB, `unless` may be the result's SHA-256. `version` is the encoding's version.
+    """`data` is the encoded query. To wait for a change, pass the previous result as `unless`. The node then
+    waits up to `watch_ms` for a different result. If the previous result exceeds 4 KiB, you can pass its
+    SHA-256 instead. `version` is the encoding's version.
     """
 
     data: bytes

@@ -30,7 +30,7 @@ routes: Final = Routes()
 @routes.add(
     "POST /v1/barrier",
     Role.OPERATE,
-    "Append an empty entry and wait until enough voters hold it, not counting the excluded voters. Leader only.",
+    "Append an empty entry and wait until enough voters have stored it. Voters in `exclude` do not count. Leader only.",
     query=("wait", "forward"),
     replies={200: schema.BarrierReply},
     codes=(
@@ -54,7 +54,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
 @routes.add(
     "GET /v1/digest",
     Role.READ,
-    "Return the SHA-256 of the current state, or of the state at a barrier that had `digest` set.",
+    "Return the SHA-256 of the current state. With `at`, use the state at that barrier instead.",
     query=("at", "wait"),
     replies={200: schema.DigestReply},
     codes=("digest_not_available", "timed_out"),

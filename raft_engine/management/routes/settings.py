@@ -35,7 +35,7 @@ async def settings(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/compare",
     Role.ADMIN,
-    "Return the settings in use, or 412 if If-Match lacks the tag of the tokens file (docs/internals/formats.md).",
+    "Compare If-Match with the tag (a hash) of the node's tokens file. Return the settings if they match, otherwise 412.",
     replies={200: schema.Settings},
     codes=("precondition_failed",),
     has_tag=True,

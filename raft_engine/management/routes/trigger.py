@@ -57,7 +57,7 @@ async def snapshot(call: Call) -> Reply:
 @routes.action(
     "POST /v1/trigger/purge-log",
     Role.ADMIN,
-    "Purge log entries up to `upto`, inclusive, as far as the snapshot covers them. `effective` reports `upto` and `freed_bytes`.",
+    "Purge the log up to and including index `upto`. Entries newer than the snapshot are kept.",
     codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
