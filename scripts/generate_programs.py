@@ -24,8 +24,8 @@ _CLI_HEAD: Final = """\
 
 <!-- make fix writes this page from the program. -->
 
-This page lists all commands. For an example, add `--help` to a command. [Scripting](scripting.md) has the
-[exit codes](scripting.md#exit-codes) and the confirmations, and [JSON output](json.md) has the fields.
+This page lists all commands. For an example, add `--help` to a command. [Scripting](scripting.md) explains
+[exit codes](scripting.md#exit-codes) and confirmation prompts. See also [JSON output](json.md).
 
 """
 _WHAT_TO_DO: Final = {

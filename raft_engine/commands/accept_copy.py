@@ -35,7 +35,7 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import NodeId
 
-SUMMARY: Final = "Accept a copied data directory when the other voters cannot confirm it."
+SUMMARY: Final = "Let a node use a copied data directory when its peers cannot confirm that the copy is current."
 ASK_TIMEOUT_S: Final = 2.0
 
 

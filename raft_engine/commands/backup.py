@@ -24,7 +24,7 @@ from raft_engine.lifecycle.offline_backup import save_offline
 from raft_engine.storage.files import disk_errors
 from raft_engine.storage.inspect.lock_holder import holder_of
 
-SUMMARY: Final = "Save the keys in a stopped node's directory, or in data that wipe moved aside, as a backup."
+SUMMARY: Final = "Create a backup from a stopped node's data directory."
 
 
 def add_options(command: argparse.ArgumentParser) -> None:

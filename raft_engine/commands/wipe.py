@@ -38,7 +38,7 @@ from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId, entry_text
 
 SUMMARY: Final = "Move a stopped node's log and snapshots aside. The node keeps its vote and catches up later."
-RESTORE_SUMMARY: Final = "Undo wipe or new-cluster on a stopped node, by restoring its retired data."
+RESTORE_SUMMARY: Final = "Put a stopped node's old data back after a wipe or new-cluster command."
 _LOG_ID: Final = re.compile(r"T(\d+)-N(\d+)\.(\d+)")
 
 

@@ -31,7 +31,7 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", "The word `trigger` is optional in these commands and `purge-log`.", ""]
+                yield from [f"### {name}", "", "In the following commands, you can omit the word `trigger`.", ""]
             if name == "explain":
                 yield from _explain(command)
             else:
@@ -68,8 +68,8 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "## Common options",
         "",
         "Every command accepts these options, before or after its name, and ignores those that do not apply.",
-        "A command's section lists `--timeout` if its default or meaning differs.",
-        "Name a node with `--node`. If a command has no other arguments, the node can also be its argument:",
+        "Some commands have their own default or meaning for `--timeout`, as their sections show.",
+        "Name a node with `--node`. In commands that take no other arguments, you can omit the word `--node`:",
         "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""

@@ -200,7 +200,7 @@ def verify(
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
-    Exit codes: 0 intact, 10 intact but not recorded, 14 damaged or saved with --skip-damaged.
+    Exit codes: 0 intact, 10 intact but --record failed, 14 damaged or saved with --skip-damaged.
     """
     with opened(file) as (stream, name):
         if is_snapshot(stream):
@@ -285,8 +285,7 @@ def get(
 ) -> None:
     """Print one value from a backup. Needs no cluster.
 
-    Piped output is byte-exact. If the backup is damaged, the value is still printed as long as its own
-    checksum matches.
+    Piped output is byte-exact. An intact value can be read even from a damaged backup.
 
     Exit codes: 13 no such key, 14 the backup is damaged.
     """
@@ -328,8 +327,8 @@ def status(
 ) -> None:
     """Show the last backup that was recorded in the cluster.
 
-    The exit code is 10 if there is no backup, or if it is too old or dated in the future. After a
-    recovery or a restore, backups of the old cluster do not count.
+    The exit code is 10 if there is no backup, or if it is too old or dated in the future. Backups from
+    before the cluster was recovered or restored do not count.
     """
     limit_s = session.settings.backup_max_age_s if max_age is None else parse_duration(max_age, "--max-age")
     record: BackupRecord | None = read_record(session)

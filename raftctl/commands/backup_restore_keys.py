@@ -38,8 +38,8 @@ def restore_keys(
 ) -> None:
     """Restore keys from a backup into the running cluster.
 
-    Keys that changed since the backup are overwritten too, unless you pass --missing or --after. A key
-    that changes after the plan was made is skipped and listed (exit code 10). Keys below raftctl/ are
+    Unless you pass --missing or --after, the backup's values overwrite newer values in the cluster. A key
+    that a client changes during the restore is skipped and listed (exit code 10). Keys below raftctl/ are
     never restored.
     """
     if (prefix is not None) + bool(only) + every != 1:

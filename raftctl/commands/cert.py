@@ -98,8 +98,8 @@ def node(
 ) -> None:
     """Create node certificates, signed by the CA.
 
-    If a machine has moved, give its new address with --renew. The node.toml in the machine's directory
-    then gets that address too, and the remaining steps are printed.
+    If a machine has moved, pass its new address and --renew. raftctl also updates your local copy of the
+    machine's node.toml, and prints the remaining steps.
     """
     shared, typed = [_host(text) for text in host or []], list(map(_parse_node, nodes))
     folder = folder_at(session, directory)
@@ -167,8 +167,8 @@ def client(
 ) -> None:
     """Create client certificates, signed by the CA.
 
-    The tokens file on the nodes gives each client a role. --role updates the tokens file in the
-    certificate directory; `cluster apply` copies that file to the nodes.
+    Nodes look up a client's role in the tokens file. With --role, raftctl updates your local tokens file.
+    Run `cluster apply` to copy it to the nodes.
     """
     if role is not None:
         check_role(role)

@@ -35,8 +35,9 @@ def apply(
 ) -> None:
     """Install or update the nodes on their machines, over ssh.
 
-    Each machine gets its settings, certificates and tokens, and runs its node under systemd. A new cluster is
-    initialised. Where necessary, nodes restart one at a time. The command may be repeated.
+    Each machine gets its settings, certificates and tokens, and runs its node under systemd. If the cluster
+    is new, raftctl initialises it. Where necessary, nodes restart one at a time. The command may be
+    repeated.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

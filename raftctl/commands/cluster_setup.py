@@ -180,7 +180,7 @@ def runtime_config_set(
 ) -> None:
     """Switch elections, heartbeats or pre-vote on and off.
 
-    The setting lasts until the node restarts. Triggers such as `raftctl trigger elect` work regardless.
+    The setting lasts until the node restarts. It does not affect triggers such as `raftctl trigger elect`.
     """
     flags = dict(map(_parse_flag, setting))
     observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])

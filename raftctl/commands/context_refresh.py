@@ -21,8 +21,8 @@ _FILES: Final = ("token_file", "cacert", "cert", "key")
 def refresh(session: Session) -> None:
     """Set the endpoints of a context to the current members of its cluster.
 
-    Use it after someone else has added, replaced or moved members, or after enabling TLS. --cacert,
-    --cert, --key and --token-file are saved in the context once a member accepts them.
+    Use it after someone else has added, replaced or moved members, or after enabling TLS. To change the
+    context's credentials, pass --cacert, --cert, --key or --token-file. They are saved only if they work.
     All other settings stay.
     """
     name, entry = session.settings.context_name, session.settings.context_or_none

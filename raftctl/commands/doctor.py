@@ -65,7 +65,7 @@ def doctor(
     """Find problems, and print the command that fixes each.
 
     Exit codes: 0 no problems, 4 no node answers, 10 problems, 11 no quorum. With --fix, the exit code
-    describes the cluster after the last fix, and is never 0 if a fix failed.
+    describes the cluster after the last fix. A failed fix always causes a nonzero exit code.
     """
     interval_s = parse_duration(rebuild_interval, "--rebuild-interval", may_be_zero=True)
     if fix and (all_contexts or session.flags.override):

@@ -33,8 +33,8 @@ def history(
 ) -> None:
     """List elections, membership changes and operators' actions.
 
-    The list is merged from the audit logs of all nodes that answer, and needs no leader. A runbook run
-    takes one line; -o wide shows its steps. This command needs the role operate.
+    raftctl merges the audit logs of all reachable nodes, even without a leader. Add -o wide to see the
+    individual steps of runbooks. This command needs the operate role.
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")

@@ -45,9 +45,9 @@ def delete(
 ) -> None:
     """Delete a key, or all keys with a prefix.
 
-    The exit code is 0 even if there is no such key. --prefix shows a plan, and deletes only the keys in
-    that plan, in batches. A key that a client changes in the meantime is skipped and listed (exit code
-    10). An empty prefix also needs --override not-all-keys.
+    The exit code is 0 even if there is no such key. With --prefix, raftctl first finds the matching keys
+    and shows a plan. It then deletes only those keys, in batches. A key that a client changes in the
+    meantime is skipped and listed (exit code 10). An empty prefix also needs --override not-all-keys.
     """
     if key is not None and prefix is None:
         delete_one(session, key, if_revision)

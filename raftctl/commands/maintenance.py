@@ -78,8 +78,8 @@ def rolling_restart(
 ) -> None:
     """Restart all nodes one at a time, the leader last.
 
-    The next node is restarted once the previous one is back. Changes to node.toml are applied.
-    An upgrade needs a driver that restarts the process: see --driver.
+    The next node is restarted once the previous one is back. Changes to node.toml are applied. For
+    upgrades, see --driver.
     """
     with reporting(session):
         nodes, is_etcd = [session.node_id(text) for text in only or []], session.settings.engine is Engine.ETCD

@@ -63,8 +63,8 @@ def set_address(
 ) -> None:
     """Change the addresses of a member that has moved.
 
-    Restart the node on its new addresses before or after this command; the other nodes reconnect. If
-    the cluster has no leader, use raft-engine set-address.
+    You can restart the node on its new addresses either before or after this command. If the cluster has no
+    leader, use raft-engine set-address.
     """
     node, address = ask_member(session, member)
     perform(session, [membership.set_address(session, observe_settled(session, full_timeout_for=()), node, address)])
@@ -85,7 +85,7 @@ def demote(session: Session, node: NodeArgument) -> None:
 def remove(session: Session, node: NodesArgument) -> None:
     """Remove voters or learners. Their processes keep running.
 
-    Several nodes are removed one at a time: first those that are down, and the leader last.
+    Nodes are removed one at a time. Unreachable nodes go first, and the leader goes last.
     """
     planned = observe_settled(session)
     nodes = sorted({*node}, key=lambda one: (planned.is_up(one), planned.leads(one), one))

@@ -46,10 +46,10 @@ def rejoin_node(
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    A healthy or damaged node keeps its vote. If a node's directory is empty or an old copy, it joins as a new member.
-    The leader's data is first checked against another voter. The rebuilt node is verified too.
-    The command is safe to repeat, and finishes a run that was killed.
-    It needs the role admin.
+    raftctl first compares the leader's data with another voter's, and verifies the rebuilt node at the end.
+    The node normally remembers how it voted. If its directory was lost or replaced by an old copy, the node
+    joins as a new member. The command is safe to repeat, and resumes if it was killed. It needs the admin
+    role.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

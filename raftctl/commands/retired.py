@@ -24,7 +24,7 @@ from raftctl.text import by_count, human_bytes, printable
 
 
 def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
-    """List the retired data of all nodes, and why some of it must be kept."""
+    """List the old data that wipes and recoveries moved aside."""
     found, _ = _found(session, session.observe(), node)
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
     rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in found]

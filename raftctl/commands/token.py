@@ -65,8 +65,9 @@ def create(
 ) -> None:
     """Create a token, and add it to certs/tokens.
 
-    The token is written to a file that only you can read. Nodes store only its hash. The line with the
-    hash is printed, and is added to the tokens file if the certificate directory exists.
+    The token is written to a file that only you can read. Nodes store only the token's hash. raftctl prints
+    a line with that hash. If the certificate directory exists, raftctl also adds the line to the tokens
+    file.
     """
     if name in ROLES and role not in ROLES:
         raise usage("the role comes first", Command("token create", name, role))
@@ -125,8 +126,8 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """List every token and client certificate, with the id that revokes it.
 
     The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing or you pass
-    --context or --endpoint. Nodes never reveal a token's hash. Token ids therefore appear only if the node's
-    tokens file matches your local copy. A certificate's expiry is shown if certs/ has that certificate.
+    --context or --endpoint. Nodes do not report token ids. To see the ids, you need a local copy of the
+    nodes' current tokens file.
     """
     asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
     own: list[TokenLine] = []

@@ -34,8 +34,8 @@ def top(
 ) -> None:
     """Show write rate, lag and events, refreshed continuously. Press q to quit.
 
-    In a pipe, each sample is one line, or one JSON document with -o json or -o jsonl. With --count, the
-    exit code is 4 if no node answers the last poll.
+    Piped output has one line per sample. For JSON, add -o json or -o jsonl. With --count, the exit code is
+    4 if no node answers the last poll.
     """
     every_s = max(0.05, parse_duration(interval, "--interval"))
     on_screen = sys.stdout.isatty() and session.output.for_people and os.environ.get("TERM") != "dumb"

@@ -36,7 +36,8 @@ def elect(
 ) -> None:
     """Make a node start an election.
 
-    On a terminal, raftctl offers to replace a working leader. In scripts or with --yes, that requires --force.
+    If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
+    --force to replace the leader.
     """
     observed = session.observe(full_timeout_for=[node] if node else ())
     replaces = force or (not pre_vote and observed.leader is not None and is_interactive(session.settings))
@@ -82,7 +83,7 @@ def purge_log(
 ) -> None:
     """Delete log entries that a snapshot covers.
 
-    This frees disk space. On a terminal, the plan includes a snapshot if one is needed.
+    This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary.
     """
     index, offers = triggers.UPTO_SNAPSHOT if upto == "snapshot" else int(upto), is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)
@@ -106,8 +107,8 @@ def allow_next_revert(
 ) -> None:
     """Let a node that lost data rejoin, once.
 
-    Normally, use rejoin-node, which does this for you. Stop the node first. The permission ends when it
-    is used or --ttl expires. It also ends if the leader changes or the node acknowledges a new entry.
+    Normally, use rejoin-node, which grants this permission for you. Stop the node first. An unused
+    permission expires after --ttl, or when the leader changes.
     """
     observed = session.observe_with_leader()
     ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)

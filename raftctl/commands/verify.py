@@ -29,7 +29,8 @@ def digest(
 ) -> None:
     """Check that all nodes hold the same data.
 
-    If writes are in progress, an empty log entry marks the position at which the nodes are compared.
+    If clients are writing, raftctl appends an empty log entry, and compares the nodes' data as of that
+    entry.
 
     Exit codes: 0 equal, 10 a node is unreachable or runs a different version of the application, 14
     different or damaged.

@@ -32,8 +32,8 @@ def watch(
 ) -> None:
     """Show events as they happen.
 
-    Events include elections, membership changes, snapshots, alarms and lost connections. The current
-    state of each node comes first. With -o json or -o jsonl, each event is a JSON document on one line.
+    Events include elections, membership changes, snapshots, alarms and lost connections. The output begins
+    with each node's current state. With -o json or -o jsonl, each event is a JSON document on one line.
     """
     unknown = [word for word in kind or [] if word not in KINDS]
     if unknown:
