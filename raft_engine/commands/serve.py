@@ -102,6 +102,7 @@ def _serve(options: argparse.Namespace) -> int:
 def run_check(options: argparse.Namespace) -> int:
     """Run the checks of a start, with the same messages and exit codes. An address in use is only a
     warning, as this node may be running. An application's data is no error either, as `serve` may be given its class.
+    Data that is found at another path also causes only a warning.
     """
     from raft_engine.commands.addresses import check_apart, why_not, why_other_family
     from raft_engine.commands.directory import check_usable, why_not_new

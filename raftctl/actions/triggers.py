@@ -186,6 +186,9 @@ def purge_log(
 ) -> Action:
     """Purge the log of one node.
 
+    No confirmation is needed if the entries are already purged. A snapshot that was taken first stays, even if
+    the node then refuses the purge.
+
     Args:
         upto: The last entry to delete, or `UPTO_SNAPSHOT`.
         everywhere: The command is for all nodes, so its hints are for all nodes too.

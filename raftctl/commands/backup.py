@@ -285,7 +285,7 @@ def get(
 ) -> None:
     """Print one value from a backup. Needs no cluster.
 
-    Piped output is byte-exact. An intact value can be read even from a damaged backup.
+    Piped output is byte-exact. A damaged backup can be read only up to the first damaged block.
 
     Exit codes: 13 no such key, 14 the backup is damaged.
     """

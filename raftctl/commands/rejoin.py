@@ -47,9 +47,9 @@ def rejoin_node(
     """Wipe a node's data and rebuild it from the other nodes.
 
     raftctl first compares the leader's data with another voter's, and verifies the rebuilt node at the end.
-    The node normally remembers how it voted. If its directory was lost or replaced by an old copy, the node
-    joins as a new member. The command is safe to repeat, and resumes if it was killed. It needs the admin
-    role.
+    The wipe preserves the node's Raft term and vote. If its directory was lost or replaced by an old copy,
+    the node joins as a new member. The command is safe to repeat: if it was killed, run it again to resume.
+    It needs the admin role.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

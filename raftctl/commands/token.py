@@ -65,9 +65,8 @@ def create(
 ) -> None:
     """Create a token, and add it to certs/tokens.
 
-    The token is written to a file that only you can read. Nodes store only the token's hash. raftctl prints
-    a line with that hash. If the certificate directory exists, raftctl also adds the line to the tokens
-    file.
+    The token is written to a file that only you can read. The nodes' tokens file needs only its hash.
+    raftctl prints the line for that file, and adds it to your local copy if you have one.
     """
     if name in ROLES and role not in ROLES:
         raise usage("the role comes first", Command("token create", name, role))
@@ -127,7 +126,7 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
 
     The list comes from certs/tokens. raftctl asks the nodes instead if that file is missing or you pass
     --context or --endpoint. Nodes do not report token ids. To see the ids, you need a local copy of the
-    nodes' current tokens file.
+    nodes' current tokens file. Expiry dates are shown only for certificates in certs/.
     """
     asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
     own: list[TokenLine] = []
