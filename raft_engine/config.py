@@ -19,7 +19,7 @@ from raft_engine.errors import ConfigError
 LEADER_LEASE: Final = 0.8
 """The lease as a share of the shortest election timeout. No follower campaigns before that timeout,
 so a shorter lease protects the leader just as well. Heartbeats at a third of the timeout renew the
-lease twice before it expires.
+lease twice before it expires. The lease has no setting of its own, so it cannot contradict the timeouts.
 """
 
 BUSY_POLL_US_MAX: Final = 10_000

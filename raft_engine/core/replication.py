@@ -251,6 +251,9 @@ def _send_heartbeat(
 ) -> None:
     """Send a heartbeat whose `prev` is the last acknowledged entry, so that a target that has lost
     that entry reports a conflict.
+
+    A lost entry goes unnoticed if its acknowledgement never reached the leader. That is harmless,
+    because the leader never counted that copy.
     """
     prev = state.log.get(progress.matching) or BEFORE_LOG
     committed = LogIndex(min(state.committed, prev.index))

@@ -3,7 +3,7 @@
 Rules:
 1. A vote never decreases, and is durable before it is sent.
 2. In one term a node votes for one candidate; a leader of the term replaces that vote.
-3. A node that heard from a leader within the shortest election timeout votes for no other
+3. A node that heard from a leader within the last `leader_lease_ms` votes for no other
    candidate, whatever the term of the request, unless that leader asked for the election: the
    leader may be serving reads by this promise.
 4. A candidate whose log is behind that of this node is refused.
@@ -175,9 +175,7 @@ def drop_candidacy(state: RaftState, code: RefusalCode, why: str, out: Outbox) -
 
 
 def lease_holds(state: RaftState, now: Millis) -> bool:
-    """Return whether this node heard from a leader, or started, within the shortest election
-    timeout.
-    """
+    """Return whether this node heard from a leader, or started, within the last `leader_lease_ms`."""
     return now < state.promised_until
 
 

@@ -1,4 +1,7 @@
-"""A command loads only the modules that it needs, because imports take most of a short command's time."""
+"""A command loads only the modules that it needs, because imports take most of a short command's time.
+
+Pydantic cannot be avoided, because Typer loads it for every command.
+"""
 
 from __future__ import annotations
 

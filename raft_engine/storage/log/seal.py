@@ -11,7 +11,7 @@ and a checksum over the salt and the checksums of the batch's records. So older 
 an incomplete write is not mistaken for a part of the batch, and without a seal nothing was written.
 The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored. The
 recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
-problem.
+problem. Salting each record instead would make the bytes on disk differ from those on the wire.
 
 The last seal may share its sector with the last records, so corruption of that whole sector destroys
 both. The log's marks then still say what was durable when they were last written, which happens at each
