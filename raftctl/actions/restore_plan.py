@@ -4,9 +4,10 @@ key's current revision.
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
-A disk whose log ends at or before the last entry that a recovery kept, or in an earlier term, has no
-committed write that the cluster lacks. After a restore without `--replace`, the logs cannot be compared: the
-disk's writes then need `--unconfirmed`, and its deletions are never repeated.
+A disk whose log ends at or before the last entry that a recovery kept, or in an earlier term, has no committed
+write that the cluster lacks. After a restore without `--replace`, the logs cannot be compared: the disk's
+writes then need `--unconfirmed`, and its deletions are never repeated. The cluster keeps no record of deleted
+keys, so a restore can bring back a key that a client has since deleted.
 
 A restore needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
 needs `--confirm` to overwrite 100 or more keys that make up most of the backup.

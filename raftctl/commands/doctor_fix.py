@@ -2,8 +2,9 @@
 
 The module implements no fix itself. It runs a loop: diagnose, run the first command that a rule has marked as
 automatic as if the command had been typed, and diagnose again. So each fix has the plan, the rules, the
-confirmation, the lock and the journal of its command. This module adds only the reasons to stop, which
-concern the cluster as a whole or the cluster's past.
+confirmation, the lock and the journal of its command. This module adds only the reasons to stop, which concern
+the cluster as a whole or the cluster's past. No fix is tried twice in one call. An unreachable node is left
+alone, because its state is unknown.
 
 Source: docs/rejoin.md.
 """
