@@ -6,7 +6,7 @@ and silently keep the keys. Nothing prevents such a node from joining later. The
 save entries either, because one entry must not keep a node busy for long.
 
 So the leader reads the keys, and writes an ordinary command in which each deletion has the key's
-revision as its condition.
+revision as its condition. While other clients write, the leader pauses between these entries.
 """
 
 from __future__ import annotations

@@ -409,14 +409,14 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
-        continues: The ids of the clusters that this one was recovered from, each with its last recovered entry.
+        continues: After a recovery, this maps each old cluster's id to its last surviving log entry.
         run: The running or interrupted runbook, as far as this node knows.
         out_of_service: Why the node refuses reads and writes, or null. A node that is out of service still
             votes.
         scrub: The result of the last scrub, or null.
         excluded: The code of the alarm that excludes this node from every quorum, or null.
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
-        application: The version of the application's state machine. The key-value store has none.
+        application: The version of the application's state machine. The key-value store omits this field.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader
             itself, waiting to apply a committed entry also counts.

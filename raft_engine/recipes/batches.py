@@ -9,7 +9,7 @@ A request counts as in progress until each of its callers has taken its answer. 
 of them would send its next call alone, and the others would have to wait for that request.
 
 A slow request must not hold up the queue, so a caller that has queued for `QUEUE_S` sends the queue
-anyway.
+anyway. If a member or a proxy refuses the routes that end in `/batch`, each call is sent separately.
 """
 
 from __future__ import annotations

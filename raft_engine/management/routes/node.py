@@ -134,7 +134,7 @@ async def list_retired(call: Call) -> Reply:
 @routes.add(
     "POST /v1/node/remove-retired",
     Role.ADMIN,
-    "Delete retired data, unless it may hold the only copy of a write. Data kept for undoing a wipe is deleted only with `discard`.",
+    "Delete retired data, unless it may hold the only copy of a write. Until the node has rejoined, you must pass `discard`.",
     replies={200: schema.ActionReply},
     codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
 )

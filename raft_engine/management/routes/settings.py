@@ -35,7 +35,7 @@ async def settings(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/compare",
     Role.ADMIN,
-    "Compare If-Match with the tag (a hash) of the node's tokens file. Return the settings if they match, otherwise 412.",
+    "Return the settings if the header If-Match has the hash of the node's tokens (docs/internals/formats.md), otherwise 412.",
     replies={200: schema.Settings},
     codes=("precondition_failed",),
     has_tag=True,
