@@ -2,26 +2,32 @@
 
 glibc gives threads their own arenas, up to eight per processor, and free memory of one arena cannot
 be used by another. Here SQLite's pages and larger byte strings are allocated by one thread and
-freed by another, and each rebuilt store starts new threads. A process whose engine was rebuilt ten
-times grew by 2.4 MiB each time, to 121 MiB; with two arenas it stays at 91 MiB from the second time
-on.
-Source: mallopt(3), M_ARENA_MAX; `benchmarks/soak.py`.
+freed by another, and each rebuilt store starts new threads. With several arenas, a process therefore
+grows with each rebuild, although it has enough free memory.
+
+glibc also maps large blocks separately, and returns them to the system when they are freed. By default,
+it raises the size for that to the largest block that was freed so far. The second log segment that a
+process reads would then stay in an arena for good, so the size is fixed.
+
+Source: mallopt(3); `benchmarks/soak.py`.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 """From glibc's malloc.h."""
-ARENAS_MAX: Final = 2
-"""One arena is for the event loop, and one is for the other threads. Those threads allocate with
-the GIL held, and so rarely compete.
-"""
+ARENAS_MAX: Final = 1
+"""The threads rarely compete for the arena, because they mostly allocate with the GIL held."""
+MAPPED_FROM_BYTES: Final = 12 * 1024 * 1024
+"""This is less than a log segment, and more than the batches and pages that are allocated all the time."""
 
 
 def limit_arenas() -> bool:
-    """Limit the number of arenas. Call it before threads are started.
+    """Limit the number of arenas, and the size of their blocks. Call it before threads are started.
 
     Returns:
         Whether this C library has arenas. Other libraries need no limit.
@@ -29,4 +35,6 @@ def limit_arenas() -> bool:
     import ctypes
 
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    return mallopt is not None and mallopt(_M_ARENA_MAX, ARENAS_MAX) == 1
+    # Like glibc, keep twice the largest block free, so that such a block needs no system call.
+    settings = {_M_ARENA_MAX: ARENAS_MAX, _M_MMAP_THRESHOLD: MAPPED_FROM_BYTES, _M_TRIM_THRESHOLD: 2 * MAPPED_FROM_BYTES}
+    return mallopt is not None and all(mallopt(name, value) == 1 for name, value in settings.items())

@@ -306,6 +306,9 @@ class Node:
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)
+        # Until here, the node has referred to the previous engine. An engine without a term has no data.
+        if (previous := self.member.last_metrics) is not None and previous.term:
+            _collect_cycles(owns_process=self._ending is not None)
 
     def _end_as_failed(self) -> None:
         logger.error("the engine failed, so the process exits (--exit-on-failure)")
@@ -429,7 +432,6 @@ class Node:
         await self.member.hand_over()
         await self._host.prepare_stop()
         await self.member.stop_raft()
-        _collect_cycles(owns_process=self._ending is not None)
 
     async def start_raft(self) -> None:
         if self._file is not None and self.member.raft is None:

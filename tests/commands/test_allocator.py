@@ -46,9 +46,32 @@ def arenas(how: str) -> int:
     return len(re.findall(r"<heap nr=", done.stdout))
 
 
-def test_eight_threads_share_two_arenas():
-    assert arenas("limited") <= 2
+def test_eight_threads_share_one_arena():
+    assert arenas("limited") == 1
 
 
 def test_without_the_limit_they_have_more():
     assert arenas("unlimited") > 2
+
+
+SEGMENTS = """
+import resource, sys
+from raft_engine.commands.allocator import limit_arenas
+from raft_engine.storage.log.segment_log import SEGMENT_BYTES
+
+def resident():
+    return int(open("/proc/self/statm").read().split()[1]) * resource.getpagesize()
+
+if sys.argv[1] == "limited":
+    assert limit_arenas()
+before = resident()
+for _ in range(2):
+    data = b"x" * SEGMENT_BYTES
+    del data
+print(round((resident() - before) / SEGMENT_BYTES))
+"""
+
+
+@pytest.mark.parametrize(("how", "kept"), [("limited", 0), ("unlimited", 1)])
+def test_the_memory_for_reading_a_log_segment_is_returned(how, kept):
+    assert int(subprocess.check_output([sys.executable, "-c", SEGMENTS, how])) == kept

@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 import threading
+import weakref
 from pathlib import Path
 from subprocess import PIPE
 
@@ -18,7 +19,6 @@ import pytest
 
 import raft_engine
 from raft_engine.__main__ import main
-from raft_engine.api.raft import Raft
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle.kind_guard import write_mark
 from raft_engine.management.access import hash_token
@@ -86,9 +86,9 @@ async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
         try:
             for _ in range(3):
                 await until_started(node)
+                stopped = [weakref.ref(node.raft), weakref.ref(node.store)]
                 await restart(node)
-            engines = [found for found in gc.get_objects() if isinstance(found, Raft)]
-            assert engines == [node.raft]
+                assert [reference() for reference in stopped] == [None, None]
         finally:
             gc.enable()
             gc.unfreeze()
