@@ -68,7 +68,7 @@ import apsw.sqlite_extra
 from raft_engine.common.cleanup import on_error
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.extension import load_extension
-from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, storage_failed
+from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, SyncError, storage_failed
 from raft_engine.storage.recovery_hints import SERVE_STOPPED
 from raft_engine.types.hints import Hint, run
 
@@ -222,6 +222,8 @@ def is_failed_read(error: Exception) -> bool:
     A statement reports EIO as SQLITE_CORRUPT, with the same message as for damage. Only the
     thread's `errno` tells the two apart, so the error must be translated before another call fails.
     """
+    if isinstance(error, SyncError):  # it may have lost data, so it must not be retried as a read is
+        return False
     if isinstance(error, apsw.CorruptError):
         return _SYSTEM.xGetLastError()[0] in {errno.EIO, errno.ENXIO}
     return getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_CORRUPTFS or getattr(error, "errno", 0) == errno.EIO
