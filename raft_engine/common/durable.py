@@ -37,12 +37,15 @@ def sync(descriptor: int) -> None:
             raise
 
 
-def write_behind(descriptor: int) -> None:
+def write_behind(descriptor: int, end: int = 0) -> None:
     """Wait until the data from the previous call is written, and begin to write the rest of a
     growing file to the disk.
 
     Nothing is durable before `sync`, which then has little left to do. If the system has no such
     call, the file is synced instead.
+
+    Args:
+        end: The offset up to which the file is written. With 0, the whole file is written.
 
     Raises:
         OSError: The write failed.
@@ -50,7 +53,7 @@ def write_behind(descriptor: int) -> None:
     sync_file_range = _sync_file_range()
     if sync_file_range is None:
         sync(descriptor)
-    elif sync_file_range(descriptor, 0, 0, _WAIT_BEFORE_AND_WRITE) != 0:
+    elif sync_file_range(descriptor, 0, end, _WAIT_BEFORE_AND_WRITE) != 0:
         number = ctypes.get_errno()
         if number not in {*_UNSUPPORTED, errno.ENOSYS, errno.EPERM, errno.EINTR}:
             raise OSError(number, os.strerror(number))  # a later sync would not report this error again

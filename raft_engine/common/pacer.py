@@ -79,9 +79,11 @@ class Pacer:
     Args:
         hurry: While this event is set there are no pauses, for example because a caller waits for
             the work.
+        factor_max: The longest pause, as a multiple of the step's duration.
     """
 
-    def __init__(self, hurry: threading.Event | None = None) -> None:
+    def __init__(self, hurry: threading.Event | None = None, factor_max: float = FACTOR_MAX) -> None:
+        self._factor_max = factor_max
         self._hurry = hurry or threading.Event()
         self._begun = time.monotonic()
 
@@ -93,7 +95,7 @@ class Pacer:
         """End a step, and pause if clients are being served. Blocks."""
         took_s = time.monotonic() - self._begun
         if took_s >= STEP_MIN_S:
-            if factor := DEMAND.factor:
+            if factor := min(DEMAND.factor, self._factor_max):
                 self._hurry.wait(min(factor * took_s, PAUSE_MAX_S))
             self.begin_step()
 

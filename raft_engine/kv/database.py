@@ -73,6 +73,7 @@ from raft_engine.kv.views import Item, Remembered
 from raft_engine.kv.wal_owner import require_own_log, tag_for_commits, write_tags
 from raft_engine.kv.write_ahead_log import WriteAheadLog
 from raft_engine.storage.files import Files, disk_errors
+from raft_engine.storage.gradual_write import write_gradually
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.log_id import LogId
 
@@ -218,6 +219,7 @@ class Database:
         applied: LogId,
         window: tuple[int, int],
         vacuum_pages: int = VACUUM_PAGES,
+        is_urgent: Callable[[], bool] = lambda: True,
     ) -> None:
         """Write the changes and the applied log id in one transaction. An item of None deletes the key.
 
@@ -227,6 +229,7 @@ class Database:
         Args:
             vacuum_pages: By at most how many free pages the file shrinks. SQLite fills each of them
                 with a page from the end of the file, and that page passes through the write-ahead log.
+            is_urgent: While this returns false, a large transaction is passed to the disk gradually.
 
         Raises:
             StorageFailed, Damaged: The database must not be written again.
@@ -248,10 +251,12 @@ class Database:
             self.check_last_page()
             writer.execute("COMMIT")
             self.meta, self.free_pages = meta, _free_pages(writer)
+            if is_large := self.wal.size() >= _REUSED_WAL_BYTES:
+                write_gradually(self.wal.descriptor, is_urgent)
             # Truncate a small write-ahead log, because an empty log cannot be altered, or be
             # replayed by a program without the checksum VFS. A large log is not truncated, so that
             # its blocks are reused.
-            self._checkpoint("TRUNCATE" if self.wal.size() < _REUSED_WAL_BYTES else "PASSIVE")
+            self._checkpoint("PASSIVE" if is_large else "TRUNCATE")
 
     def shrink(self) -> bool:
         """Move the write-ahead log into the file and truncate it, as far as readers allow. Return

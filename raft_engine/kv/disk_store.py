@@ -909,12 +909,18 @@ class DiskStore(KeyValueStore, SendsFile):
     def _write_and_checkpoint(self, database: Database, layer: _Layer, applied: LogId, vacuum_pages: int) -> None:
         begun, has_views = time.monotonic(), bool(self._open_views())
         if layer.items or layer.remembered or applied != self._durable:
-            database.write(layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages)
+            database.write(
+                layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages, self._must_hurry
+            )
         elif database.wal.size() and not has_views:
             database.shrink()
         if has_views or not database.wal.held.size:
             self._explained_at = time.monotonic()
         self._held_by_others_s = begun - self._explained_at
+
+    def _must_hurry(self) -> bool:
+        """Return whether a pause of the writing thread would delay a stop or the applying of entries."""
+        return self._is_closed or self._is_beyond(SLOWING_BYTES)
 
     def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
         """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""

@@ -21,7 +21,8 @@ os.register_at_fork(after_in_child=_calls.clear)
 
 
 class DiskCall:
-    """A `with` block that uses the disk. It must neither sleep nor run the code of an application.
+    """A `with` block that uses the disk. It must not run the code of an application, and it may
+    sleep only briefly, between calls of `note_progress`.
 
     Args:
         path: The file or directory, or None for the log output, which all engines of the process share.
@@ -38,6 +39,13 @@ class DiskCall:
 
     def __exit__(self, *_error: object) -> None:
         _calls.discard(self)
+
+    @classmethod
+    def note_progress(cls) -> None:
+        """Record that the disk has just completed some work for this thread."""
+        for call in _calls.copy():
+            if call._thread == threading.get_native_id():  # noqa: SLF001 (an instance of this class)
+                call._cpu_s = float("-inf")  # noqa: SLF001 (as above)
 
     def waited_ms(self, elapsed_ms: float) -> float:
         """Add the time since the last call of this method, and return for how long the thread has made no progress."""

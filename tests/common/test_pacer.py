@@ -60,6 +60,12 @@ def test_clients_without_delay_cause_short_pauses(machine, served):
     assert machine.pause_after(0.002) == 0.002 * FACTOR_MIN
 
 
+def test_work_may_have_a_lower_limit_for_its_pauses(machine):
+    machine.pacer = Pacer(SimpleNamespace(wait=machine.paused.append), factor_max=3)
+    machine.ticks(10, applied=1, late_ms=8)
+    assert machine.pause_after(0.002) == 0.006
+
+
 def test_a_late_event_loop_lengthens_pauses_until_it_recovers(machine):
     machine.ticks(10, applied=1, late_ms=8)
     assert machine.pause_after(0.002) == 0.002 * FACTOR_MAX

@@ -190,9 +190,9 @@ def test_an_applied_index_that_is_written_before_its_data_is_found(tmp_path: Pat
     """These tests can fail."""
     write = Database.write
 
-    def in_two_transactions(self, changes, remembered, applied, window, vacuum_pages):
+    def in_two_transactions(self, changes, remembered, applied, window, *options):
         write_meta(self._writer, Meta(applied, self.meta.key_count, self.meta.data_bytes, *window))
-        write(self, changes, remembered, applied, window, vacuum_pages)
+        write(self, changes, remembered, applied, window, *options)
 
     monkeypatch.setattr(Database, "write", in_two_transactions)
     step = list(steps(tmp_path / "recorded"))[1]

@@ -1,0 +1,45 @@
+"""Passes a large unsynced file to the disk in small steps, so that syncs of the log get their turn.
+
+A commit of random puts in a large store leaves about 100 MiB in SQLite's write-ahead log. If one sync
+writes all of that, each sync of the Raft log waits behind it, and so does every client. The nodes apply
+the same entries, so they all reach such a commit at nearly the same time.
+
+These steps make nothing durable. The sync still follows, but has little left to write.
+Source: `benchmarks/operation_pairs.py --steps puts`.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from typing import Final
+
+from raft_engine.common.durable import write_behind
+from raft_engine.common.pacer import Pacer
+from raft_engine.storage.disk_calls import DiskCall
+from raft_engine.storage.files import SyncError
+
+STEP_BYTES: Final = 512 * 1024
+PAUSE_FACTOR_MAX: Final = 3.0
+"""This limit is lower than that of other paced work, because the commits must keep up with the clients."""
+WITHIN_S: Final = 2.0
+"""After this time, the rest is left to the sync, because a snapshot or a digest may wait for the commit."""
+
+
+def write_gradually(descriptor: int, is_urgent: Callable[[], bool]) -> None:
+    """Write a file to the disk at the pace that clients allow, and stop as soon as `is_urgent` returns true.
+
+    Raises:
+        SyncError: A write failed, and the system may have dropped its data.
+    """
+    pacer, until = Pacer(factor_max=PAUSE_FACTOR_MAX), time.monotonic() + WITHIN_S
+    for end in range(STEP_BYTES, os.fstat(descriptor).st_size, STEP_BYTES):
+        if is_urgent() or time.monotonic() > until:
+            return
+        try:
+            write_behind(descriptor, end)
+        except OSError as error:
+            raise SyncError(*error.args) from error
+        DiskCall.note_progress()
+        pacer.pause()
