@@ -90,7 +90,7 @@ async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
 @routes.add(
     "POST /v1/node/retire",
     Role.ADMIN,
-    "Move an outdated data directory aside, including the vote, and start empty with a new incarnation.",
+    "Move the node's outdated data and its vote aside. The node then starts empty, with a new incarnation.",
     replies={200: schema.ActionReply},
     codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
 )
