@@ -24,7 +24,7 @@ from operations import DELETED_DIGITS, ROWS, Session, size_of
 from operators import OperatedOurs
 from pairs import ratio
 from rows import Row, turns
-from surroundings import at_least_one
+from surroundings import at_least_one, clone_path
 from systems import BenchError
 
 BEFORE, OURS = "before", "ours"
@@ -73,14 +73,11 @@ def table(rows: Iterable[Row]) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", maxsplit=1)[0])
-    parser.add_argument("clones", nargs=2, type=Path, help="two directories with a raft_engine/")
+    parser.add_argument("clones", nargs=2, type=clone_path, help="two directories with a raft_engine/")
     parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), help="default: all")
     parser.add_argument("--size", type=size_of, default="keys", help="keys (default), bytes, or a size such as 50000x100")
     parser.add_argument("--rounds", type=at_least_one, default=5, help="of each step (default 5)")
     options = parser.parse_args()
-    for clone in options.clones:
-        if not (clone / "raft_engine").is_dir():
-            parser.error(f"{clone} has no raft_engine/; name the directories of clones")
     try:
         with ExitStack() as stack:
             sessions = {}

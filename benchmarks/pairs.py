@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from curves import fill
 from load import wrk
-from surroundings import at_least_one
+from surroundings import at_least_one, clone_path
 from systems import NO_TLS, TLS_MODES, BenchError, Ours, System
 
 KEYS = 10_000
@@ -64,7 +64,7 @@ class Ratio:
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", maxsplit=1)[0])
     parser.add_argument(
-        "clones", nargs="+", type=Path, help="directories with a raft_engine/; the first is what others are compared with"
+        "clones", nargs="+", type=clone_path, help="directories with a raft_engine/; the first is the baseline"
     )
     parser.add_argument("--connections", type=lambda text: [int(word) for word in text.split(",")], default=[1, 16, 64, 256])
     parser.add_argument(
@@ -80,9 +80,6 @@ def main() -> int:
     parser.add_argument("--epochs", type=int, default=2, help="how often the clusters are started (default 2)")
     parser.add_argument("--seconds", type=at_least_one, default=1, help="of each turn (default 1)")
     options = parser.parse_args()
-    for clone in options.clones:
-        if not (clone / "raft_engine").is_dir():
-            parser.error(f"{clone} has no raft_engine/; name the directories of clones")
     variants = [(clone, tls) for clone in options.clones for tls in options.tls]
     turns: dict[int, list[list[Turn]]] = {connections: [] for connections in options.connections}
     try:

@@ -52,6 +52,13 @@ def at_least_one(text: str) -> int:
     return int(text)
 
 
+def clone_path(text: str) -> Path:
+    """Read the path of a clone, for argparse."""
+    if not Path(text, "raft_engine").is_dir():
+        raise argparse.ArgumentTypeError(f"{text} has no raft_engine/; name the directories of clones")
+    return Path(text)
+
+
 def about() -> dict[str, object]:
     """Return date, commit, version and machine."""
     return {
