@@ -228,7 +228,7 @@ scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients
 	@.bench/venv/bin/python benchmarks/scale.py $(if $(KEYS),--keys-max $(KEYS)) $(CURVES)
 
 soak: $(TOOLS) ## Three real nodes under mixed load with faults for MINUTES=60 minutes: nothing is lost, and no memory, file or disk grows
-	@$(BIN)/python benchmarks/soak.py --minutes $(SOAK_MINUTES)
+	@$(BIN)/python benchmarks/soak.py --minutes $(SOAK_MINUTES) $(if $(filter-out file,$(origin SEED)),--seed $(SEED))
 
 compiled: $(TOOLS) ## A copy of this clone in .compiled/ with the hot modules compiled by mypyc; needs a C compiler
 	@$(BIN)/python scripts/compile.py

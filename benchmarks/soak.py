@@ -54,6 +54,7 @@ from benchmarks.soak_samples import (
 from benchmarks.surroundings import RESULTS, about, end_on_sigterm
 from tests.acceptance.cluster import QUICK, Cluster, Node
 
+RATE: Final = 150.0
 SAMPLE_EVERY_S: Final = 5.0
 LISTED_MAX: Final = 20
 ROWS_MAX: Final = 12
@@ -328,7 +329,7 @@ def document(seen: Soak) -> dict[str, Any]:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", maxsplit=1)[0])
     parser.add_argument("--minutes", type=float, default=60.0, help="how long the load runs (default 60)")
-    parser.add_argument("--rate", type=float, default=150.0, help="operations a second (default 150)")
+    parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)g)")
     parser.add_argument("--every", type=float, default=20.0, metavar="SECONDS", help="between two faults (default 20)")
     parser.add_argument("--seed", type=int, default=secrets.randbits(31), help="of load and faults (default: random)")
     parser.add_argument("--directory", type=Path, default=ROOT / ".bench" / "soak", help="where the nodes live")
@@ -338,7 +339,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     end_on_sigterm()
     every_s = min(options.every, options.minutes * MINUTE_S / 10)
     print(f"seed {options.seed}, {options.minutes:g} minutes at {options.rate:g} operations a second", flush=True)
-    seen = soak(options.directory, options.minutes, options.rate, every_s, options.seed)
+    seen = soak(options.directory.resolve(), options.minutes, options.rate, every_s, options.seed)
     print("\n".join(lines(seen)))
     RESULTS.mkdir(exist_ok=True)
     file = RESULTS / f"soak-{time.strftime('%Y%m%d-%H%M', time.gmtime())}.json"

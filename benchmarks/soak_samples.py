@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 MINUTE_S: Final = 60.0
-JUDGED_FROM_MINUTES: Final = 10
-"""A shorter run is too short for a slope; what it shows is the start."""
+JUDGED_FROM_MINUTES: Final = 30
+"""The store's idempotency keys must reach their limit in the first half, which takes 15 minutes at the default rate."""
 MIB: Final = 1024**2
 
 

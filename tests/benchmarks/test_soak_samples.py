@@ -9,7 +9,10 @@ from collections.abc import Callable
 
 import pytest
 
+from benchmarks.soak import RATE
+from benchmarks.soak_load import MIX
 from benchmarks.soak_samples import (
+    JUDGED_FROM_MINUTES,
     MIB,
     Growth,
     Latencies,
@@ -21,6 +24,7 @@ from benchmarks.soak_samples import (
     percentile,
     slope,
 )
+from raft_engine.kv.store import REMEMBERED_MAX
 
 
 def samples(name: str, values: Callable[[int], float], minutes: int = 60, restarts_at: int = 999) -> list[Sample]:
@@ -45,6 +49,11 @@ def test_one_wild_point_does_not_bend_the_line():
 @pytest.mark.parametrize("points", [[], [(3.0, 7.0)], [(1.0, 5.0), (1.0, 9.0)]])
 def test_without_two_moments_there_is_no_slope(points):
     assert slope(points) == 0.0
+
+
+def test_the_idempotency_keys_reach_their_limit_before_growth_is_judged():
+    writes_per_s = RATE * (100 - MIX["read"] - MIX["lease read"]) / 100
+    assert writes_per_s * 60 * JUDGED_FROM_MINUTES / 2 >= REMEMBERED_MAX
 
 
 def test_what_stays_is_flat():
