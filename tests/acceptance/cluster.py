@@ -91,6 +91,7 @@ class Ran:
 
     @property
     def document(self) -> Json:
+        assert self.stdout, self.transcript()
         return json.loads(self.stdout)
 
     @property

@@ -182,9 +182,8 @@ class Subject(abc.ABC):
         cluster.ran.append(ran)
         assert ran.code != 1, ran.transcript()
         if ran.code != _KILLED and words[0] not in {"doctor", "verify"} and words[1] not in {"list", "plan"}:
-            assert {"run", "step", "retry", "next"} <= (ran.data if ran.code in {0, 10} else ran.error).keys(), (
-                ran.transcript()
-            )
+            has_result = ran.code == 0 or (ran.code == 10 and ran.stdout)  # `storage_failed` is an error with code 10
+            assert {"run", "step", "retry", "next"} <= (ran.data if has_result else ran.error).keys(), ran.transcript()
         return ran
 
     def succeeds(self, *words):
