@@ -278,6 +278,8 @@ def _try_once(subject, case):
         before = subject.engine_run(target)
         then = {"the same command": words, "doctor --fix": _FIX}.get(case.then) or (*case.then.split(), subject.last_run())
         results.append(subject.raftctl(*then))
+        if is_needed and isinstance(subject, Apply):  # it starts stopped nodes before it restarts any
+            is_needed = not subject.serves(other)
         if is_needed or (is_finished and (then is not words or words[0] == "rejoin-node")):
             why = "the quorum needed" if is_needed else "a colleague had finished with"
             assert subject.engine_run(target) == before, f"a node was stopped that {why}\n{results[-1].transcript()}"
