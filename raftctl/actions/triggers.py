@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,7 +21,6 @@ from raftctl.checks.trigger_rules import (
     foreseen_refusals,
     has_leader,
     how_to_elect,
-    purge_rules,
     quorum_warning,
     revert_rules,
     transfer_rules,
@@ -33,10 +31,7 @@ from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import human_bytes, human_seconds, listed, node_list, printable
-
-UPTO_SNAPSHOT: Final = 0
-"""A value of `upto` that means the end of each node's own snapshot."""
+from raftctl.text import human_seconds, listed, printable
 
 
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
@@ -105,7 +100,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
         cluster=observed.cluster,
         send=send,
         seen=seen,
-        findings=[*elect_rules(observed, node), *_foreseen(session, observed, status, pre_vote=pre_vote)],
+        findings=[*elect_rules(observed, node), *foreseen(session, observed, status, pre_vote=pre_vote)],
         steps=steps,
     )
 
@@ -118,7 +113,7 @@ def _who_won(session: Session, term: int) -> str:
     return ""
 
 
-def _foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
+def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
     """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the
     node decides.
     """
@@ -171,93 +166,6 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         has_work=seen(observed) is None,
         steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
     )
-
-
-def purge_log(
-    session: Session,
-    observed: Observation,
-    node: int,
-    upto: int,
-    *,
-    strict: bool,
-    everywhere: bool = False,
-    snapshots: bool = False,
-    offers: bool = False,
-) -> Action:
-    """Purge the log of one node.
-
-    No confirmation is needed if the entries are already purged. A snapshot that was taken first stays, even if
-    the node then refuses the purge.
-
-    Args:
-        upto: The last entry to delete, or `UPTO_SNAPSHOT`.
-        everywhere: The command is for all nodes, so its hints are for all nodes too.
-        snapshots: The node takes a snapshot first if its present snapshot ends too early.
-        offers: A person confirms the plan, so it includes a snapshot without which `upto` cannot be reached.
-    """
-    status = reachable_status(observed, node)
-    applied, first = index_of(status.applied), None
-    most = min(upto or applied, applied)
-    is_short = not status.stopped and max(index_of(status.snapshot), index_of(status.purged)) < most
-    if is_short and (snapshots or (offers and (upto != UPTO_SNAPSHOT or not index_of(status.snapshot)))):
-        first, status = snapshot(session, observed, node), replace(status, snapshot=status.applied)
-    purged, end = index_of(status.purged), index_of(status.snapshot)
-    is_end_unknown = upto == UPTO_SNAPSHOT and not end
-    upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
-    goal = max(purged, min(upto, end))
-    entries = f"entry {goal}" if goal == purged + 1 else f"entries {purged + 1} to {goal}"
-    asked = f" (you asked for {upto}, but the snapshot ends at {end})" if goal < upto and not is_end_unknown else ""
-    steps = [
-        *(first.steps if first else ()),
-        f"node {node}: delete {entries}{asked or f' (its snapshot covers 1 to {end})'}"
-        if goal > purged
-        else f"node {node}: no entry can be deleted{asked}",
-    ]
-    limit = "its snapshot" if is_end_unknown else f"entry {upto if strict else min(goal, upto) or upto}"
-    sent = upto if first is None else goal  # the new snapshot may cover more than the plan names
-    behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
-    if upto <= purged:
-        steps = [f"node {node}: already purged up to {purged}; only spare files of the log are deleted"]
-    elif behind:
-        steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
-    more = [f"add --snapshot to purge up to {most}"] if is_short and first is None else []
-
-    def send() -> ActionReply:
-        reply = session.engine.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session))
-        parts = [reply.detail + asked * (sent < upto), _freed(reply), *more] if reply.observed else [reply.detail]
-        return replace(reply, requested=reply.requested | {"upto": upto}, detail="; ".join(parts))
-
-    def seen(after: Observation) -> str | None:
-        now = after.status(node)
-        if now is None or index_of(now.purged) < goal:
-            return None
-        return "; ".join([f"purged up to {index_of(now.purged)}{asked}", *more])
-
-    return Action(
-        name="purge_log",
-        what=f"purge the log of node {node} of cluster {observed.cluster} up to {limit}",
-        node=node,
-        requested=requests.PurgeLog(upto, strict),
-        tier=Tier.MILD if upto <= purged else Tier.MODERATE,
-        cluster=observed.cluster,
-        send=send,
-        seen=seen,
-        findings=[
-            *purge_rules(status, upto, strict=strict, everywhere=everywhere),
-            *(_foreseen(session, observed, status) if upto > purged else ()),
-        ],
-        first=first,
-        has_work=goal > purged,
-        steps=[*steps, *more],
-    )
-
-
-def _freed(reply: ActionReply) -> str:
-    """Return how much space a purge has given back."""
-    freed = reply.effective.get("freed_bytes")
-    if not isinstance(freed, int):
-        return "freed space unknown (the node does not report it)"
-    return f"freed {human_bytes(freed)}" if freed else "no space freed (only whole log files are deleted)"
 
 
 def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:

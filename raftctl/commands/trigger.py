@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
-from raftctl.actions import triggers
+from raftctl.actions import purge, triggers
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
@@ -85,10 +85,11 @@ def purge_log(
 
     This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary.
     """
-    index, offers = triggers.UPTO_SNAPSHOT if upto == "snapshot" else int(upto), is_interactive(session.settings)
+    index = None if upto == "snapshot" else int(upto)
+    offers = is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)
     later = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
-    plan = partial(triggers.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers)
+    plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers)
     actions = [plan(session, observed, one, index) for one in chosen]
     perform(session, actions, triggers.left_out(observed, later) if everywhere else ())
 

@@ -12,6 +12,7 @@ from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.run_record import RunSummary
 from raftctl.actions import triggers
 from raftctl.actions.action import WAIT_S, Action
+from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding
 from raftctl.checks.trigger_rules import best_successor
@@ -155,10 +156,10 @@ def test_a_bare_quorum_causes_no_warning(silent, expected):
 # -- purge -----------------------------------------------------------------------------------------
 
 
-def purge(upto: int, *, strict: bool = False, snapshots: bool = False, everywhere: bool = False, **status) -> Action:
+def purge(upto: int | None, *, strict: bool = False, snapshots: bool = False, everywhere: bool = False, **status) -> Action:
     """Plan a purge on the leader."""
     observed = poll({1: status})
-    return triggers.purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots, everywhere=everywhere)
+    return purge_log(session(), observed, 1, upto, strict=strict, snapshots=snapshots, everywhere=everywhere)
 
 
 @pytest.mark.parametrize(
@@ -191,32 +192,30 @@ def test_a_purge_names_the_entries_that_it_deletes(upto, purged, words):
     assert mentions(steps(purge(upto, purged=log_id(purged))), *words)
 
 
-@pytest.mark.parametrize(
-    ("upto", "strict", "last"), [(40, False, 40), (70, False, 50), (70, True, 70), (triggers.UPTO_SNAPSHOT, False, 50)]
-)
+@pytest.mark.parametrize(("upto", "strict", "last"), [(40, False, 40), (70, False, 50), (70, True, 70), (None, False, 50)])
 def test_the_question_of_a_purge_names_its_last_entry(upto, strict, last):
     assert purge(upto, strict=strict).what.endswith(f"entry {last}")
 
 
 def test_a_purge_up_to_a_missing_snapshot_names_no_entry_as_asked_for():
-    assert "asked" not in " ".join(purge(triggers.UPTO_SNAPSHOT, snapshot=None).steps)
+    assert "asked" not in " ".join(purge(None, snapshot=None).steps)
 
 
 def test_a_snapshot_of_one_entry_lets_that_entry_be_purged():
-    assert purge(triggers.UPTO_SNAPSHOT, snapshot=log_id(1)).requested.upto == 1
+    assert purge(None, snapshot=log_id(1)).requested.upto == 1
 
 
 @pytest.mark.parametrize(("snapshots", "sent"), [(False, 999), (True, 100)])
 def test_only_a_purge_after_a_new_snapshot_is_sent_with_the_planned_limit(snapshots, sent):
     mine = session()
-    triggers.purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send()
+    purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send()
     assert mine.engine.purge_log.call_args.args == (1, sent)
 
 
 @pytest.mark.parametrize(("matching", "is_named"), [(39, True), (40, False)])
 def test_a_purge_names_a_follower_that_still_needs_the_entries(matching, is_named):
     observed = poll(targets={3: {"matching": log_id(matching)}})
-    assert ("node 3" in steps(triggers.purge_log(session(), observed, 1, 40, strict=False))) is is_named
+    assert ("node 3" in steps(purge_log(session(), observed, 1, 40, strict=False))) is is_named
 
 
 @pytest.mark.parametrize(("upto", "tier"), [(10, Tier.MILD), (11, Tier.MODERATE)])
@@ -430,7 +429,7 @@ PLANS = {
     "elect": elect,
     "heartbeat": lambda observed: triggers.heartbeat(session(dry_run=True), observed),
     "snapshot": lambda observed: triggers.snapshot(session(), observed, 3),
-    "purge": lambda observed: triggers.purge_log(session(), observed, 3, 40, strict=False),
+    "purge": lambda observed: purge_log(session(), observed, 3, 40, strict=False),
     "transfer": transfer,
     "revert": revert,
     "start": start,

@@ -694,3 +694,10 @@ def test_a_purge_reports_the_typed_index_as_requested(cluster, raftctl):
 def test_the_audit_log_gets_the_word_snapshot(cluster, raftctl):
     raftctl("purge-log --upto snapshot --yes")
     assert "--upto%20snapshot" in cluster.headers[-1]["x-raft-command"]
+
+
+def test_a_person_is_offered_a_snapshot_if_the_present_one_frees_nothing(cluster, raftctl, types):
+    cluster.nodes[1]["purged"] = log_id(50)
+    types("y")
+    raftctl("purge-log --upto snapshot")
+    assert cluster.nodes[1]["purged"] == log_id(100)

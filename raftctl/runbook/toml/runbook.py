@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions import triggers
+from raftctl.actions import purge, triggers
 from raftctl.actions.action import Action
 from raftctl.advice import Command, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
@@ -268,7 +268,7 @@ class FileRunbook(Runbook):
                 return triggers.transfer_leader(run.session, observed, node)
             case _:
                 upto = entry_of(entry, self._values(observed.cluster), f"step {number}")
-                return triggers.purge_log(run.session, observed, node, upto, strict=False)
+                return purge.purge_log(run.session, observed, node, upto, strict=False)
 
     def _wait(self, run: Run, entry: StepEntry) -> str:
         limit_s = self._limit_s(entry)
