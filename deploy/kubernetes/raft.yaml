@@ -50,7 +50,7 @@ kind: StatefulSet
 metadata: {name: raft, labels: {app: raft}}
 spec:
   serviceName: raft
-  replicas: 3
+  replicas: 3  # keep equal to the number of members: applying a smaller number deletes their pods
   podManagementPolicy: Parallel  # a new cluster forms when its first members run
   selector: {matchLabels: {app: raft}}
   template:

@@ -38,5 +38,9 @@ def test_kubernetes_takes_the_manifests_and_the_commands_of_the_page(tmp_path: P
         kubernetes.follow("Restore a backup")
         kubernetes.until_all_exist(none_of=frozenset(uid for name, uid in second.items() if name.startswith("data-")))
 
+        kubernetes.must("kubectl scale statefulset raft --replicas=4")
         kubernetes.follow("Change settings, or upgrade")
+        assert kubernetes.must("kubectl get statefulset raft -o jsonpath={.spec.replicas}") == "4"
+        assert kubernetes.must("kubectl get statefulset/raft deploy/raftctl -o jsonpath={..image}").count(":NEW") == 2
+        assert {"node.toml"} == kubernetes.data_of("configmap raft").keys()
         kubernetes.follow("Repair automatically")
