@@ -11,12 +11,20 @@ groups:
           summary: "{{ $labels.job }} has no leader: writes are not possible"
           action: raftctl doctor
       - alert: RaftClusterDown
-        expr: max by (job) (up{service="raft"}) == 0
+        # Service discovery drops a pod that has no address. Its `up` is then absent, and not 0.
+        expr: 0 * max by (job) (last_over_time(up{service="raft"}[1d])) unless on (job) up{service="raft"} == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.job }} answers"
           action: start the nodes; if they run, check network, token and certificates of Prometheus
+      - alert: RaftNoTargets
+        expr: absent(up{service="raft"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus has no target with the label service="raft"
+          action: start the nodes; if they run, check the scrape job and its labels
       - alert: RaftQuorumLost
         expr: max by (job) (raft_quorum_acked_seconds_ago) > 5
         for: 30s
@@ -31,8 +39,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
           action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID
+      - alert: RaftNodeMissing
+        # The leader names the other members, and they name the leader. The last three lines leave a job
+        # to RaftNodeDown if it has a target for each member, and one of these targets is down.
+        # A sample cannot hold an id above 2^53 exactly.
+        expr: |
+          (max by (job, target) (raft_replication_state) or count_values by (job) ("target", raft_leader_id > 0 < 2^53))
+            unless on (job, target) label_replace(raft_node_info, "target", "$1", "node_id", "(.+)")
+            unless on (job) (
+              count by (job) (up) >= max by (job) (raft_voters + raft_learners) and on (job) up{service="raft"} == 0
+            )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.target }} is a member of {{ $labels.job }}, but Prometheus has no metrics of it"
+          action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job
       - alert: RaftNodeCutOff
-        # A node that does not answer Prometheus either has no raft_node_info, and raises RaftNodeDown.
+        # A node without raft_node_info raises RaftNodeDown or RaftNodeMissing.
         expr: |
           max by (job, target) (raft_replication_state{state="unreachable"})
             and on (job, target) label_replace(raft_node_info, "target", "$1", "node_id", "(.+)")

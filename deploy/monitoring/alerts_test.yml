@@ -250,3 +250,53 @@ tests:
               summary: The nodes of stock have different states or snapshots
               action: raftctl verify digest
       - {eval_time: 4m, alertname: RaftAlarm}
+  - name: a node is down, then service discovery drops it, and then the other node too
+    interval: 1m
+    input_series:
+      - {series: 'up{job="orders",service="raft",instance="n1"}', values: '1x9 stale'}
+      - {series: 'up{job="orders",service="raft",instance="n2"}', values: '1x2 0x2 stale'}
+      - {series: 'raft_node_info{job="orders",instance="n1",node_id="1"}', values: '1x9 stale'}
+      - {series: 'raft_node_info{job="orders",instance="n2",node_id="2"}', values: '1x2 stale'}
+      - {series: 'raft_leader_id{job="orders",instance="n1"}', values: '1x9 stale'}
+      - {series: 'raft_voters{job="orders",instance="n1"}', values: '1x9 stale'}
+      - {series: 'raft_learners{job="orders",instance="n1"}', values: '1x9 stale'}
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="2",state="unreachable"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftNodeMissing}
+      - {eval_time: 5m, alertname: RaftNodeMissing}
+      - eval_time: 8m
+        alertname: RaftNodeMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, target: "2"}
+            exp_annotations:
+              summary: Node 2 is a member of orders, but Prometheus has no metrics of it
+              action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job
+      - {eval_time: 8m, alertname: RaftClusterDown}
+      - {eval_time: 8m, alertname: RaftNoTargets}
+      - eval_time: 20m
+        alertname: RaftClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: orders}
+            exp_annotations:
+              summary: No node of orders answers
+              action: start the nodes; if they run, check network, token and certificates of Prometheus
+      - eval_time: 20m
+        alertname: RaftNoTargets
+        exp_alerts:
+          - exp_labels: {severity: warning, service: raft}
+            exp_annotations:
+              summary: Prometheus has no target with the label service="raft"
+              action: start the nodes; if they run, check the scrape job and its labels
+  - name: the leader is no target, and another cluster has a node with its id
+    interval: 1m
+    input_series:
+      - {series: 'raft_leader_id{job="orders",instance="n1"}', values: '4x3'}
+      - {series: 'raft_node_info{job="stock",instance="s4",node_id="4"}', values: '1x3'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RaftNodeMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, target: "4"}
+            exp_annotations:
+              summary: Node 4 is a member of orders, but Prometheus has no metrics of it
+              action: raftctl doctor; on Kubernetes, kubectl describe pod; if the node runs, add it to the scrape job

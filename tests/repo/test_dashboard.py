@@ -78,7 +78,7 @@ def test_a_panel_that_the_console_cannot_draw_is_refused(change):
 @contextmanager
 def prometheus(directory: Path):
     """Yield the URL of a Prometheus with two nodes: one is down, the other is a file that it serves
-    itself.
+    itself. That file reports three voters, so a third node is missing.
     """
     if shutil.which("prometheus") is None:
         pytest.skip("needs prometheus")
@@ -126,7 +126,7 @@ def test_the_console_shows_a_node_that_is_down_and_no_old_figures(tmp_path):
             browser.resize(360, 800)
             browser.open(f"{url}/consoles/raft.html")
             legend = f"127.0.0.1:{httpx.URL(url).port} = "
-            text = browser.shows(JOB, "RaftNodeDown", "Nodes down\n1", legend, *(panel["title"] for panel in PANELS))
+            text = browser.shows(JOB, "RaftNodeDown", "Nodes down\n2", legend, *(panel["title"] for panel in PANELS))
             assert "error:" not in text
             assert browser.driver.find_elements("css selector", ".figure.red")
             assert browser.driver.find_elements("css selector", "svg path")

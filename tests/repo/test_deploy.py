@@ -136,6 +136,45 @@ def test_the_dashboard_shows_no_lag_that_the_leader_does_not_know(tmp_path):
     assert told.returncode == 0, told.stdout + told.stderr
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("title", "targets", "unreachable", "shown"),
+    [
+        ("Nodes down", [1, 2, 3], [], [0]),
+        ("Nodes down", [1, 2], [3], [1]),
+        ("Nodes down", [1, 2, 4], [3], [1]),  # node 4 is not a member yet
+        ("Nodes down", [1], [], [2]),  # there is no leader
+        ("Nodes down", [], [], []),
+        ("Alarms", [1, 2, 3], [], [0]),
+        ("Alarms", [], [], []),
+    ],
+)
+def test_the_dashboard_does_not_take_a_dropped_target_for_health(tmp_path, title, targets, unreachable, shown):
+    if shutil.which("promtool") is None:
+        pytest.skip("needs promtool (Debian: prometheus)")
+    panels = json.loads((MONITORING / "dashboard.json").read_text().replace("$cluster", "c"))["panels"]
+    [query] = [panel["targets"][0]["expr"] for panel in panels if panel["title"] == title]
+    metrics = {"up": 1, "raft_node_info": 1, "raft_voters": 3, "raft_learners": 0}
+    series = {f'{name}{{job="c",instance="{node}"}}': value for node in targets for name, value in metrics.items()}
+    series |= {f'raft_replication_state{{job="c",target="{node}",state="unreachable"}}': 1 for node in unreachable}
+    samples = [{"labels": "{}", "value": value} for value in shown]
+    situation = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": f"{value}x4"} for name, value in series.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "1m", "exp_samples": samples}],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"tests": [situation]}))
+    told = subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True, check=False)
+    assert told.returncode == 0, told.stdout + told.stderr
+
+
+def test_no_figure_is_green_without_data():
+    """Grafana gives "No data" the colour of the first step."""
+    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+    figures = [panel["fieldConfig"]["defaults"] for panel in panels if panel["type"] == "stat"]
+    assert "green" not in {figure["thresholds"]["steps"][0]["color"] for figure in figures}
+
+
 def test_every_alert_is_documented():
     groups = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
     documented = re.findall(r"`(Raft[A-Z]\w+)`", (ROOT / "docs" / "metrics.md").read_text())
