@@ -5,6 +5,14 @@ set -euo pipefail
 export CI=true REQUIRE_TOOLS=1
 exec </dev/null
 
+# In a container job, root works in a clone of another user, which git refuses by default. The exception is in a
+# file of its own, because the tests have another HOME, and `git clone` drops settings that are in the environment.
+GIT_CONFIG_GLOBAL=$(mktemp)
+export GIT_CONFIG_GLOBAL
+trap 'rm -f "$GIT_CONFIG_GLOBAL"' EXIT
+printf '[safe]\ndirectory = "%s"\n' "$(pwd -P)" "$(pwd -P)/.git" >"$GIT_CONFIG_GLOBAL"
+chmod a+r "$GIT_CONFIG_GLOBAL"
+
 section() {
     printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60))
 }

@@ -1,4 +1,4 @@
-# All checks are in .ci/run, so that they are the same on every machine.
+# All checks are in .ci/, so that they are the same on every machine.
 name: CI
 
 on:
@@ -9,20 +9,51 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    shell: bash   # sets pipefail, so that tee hides no failure
+
 jobs:
-  ci:
+  ci:   # Debian 12 has Python 3.11, the oldest supported version
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
       image: buildpack-deps:bookworm-scm   # Debian 12 with git, which the checkout needs for the history
-      options: --privileged                # tests mount small disks and inject failing system calls
+      options: --privileged --init         # tests mount disks and inject failing system calls; init reaps stopped nodes
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0                   # the tests of upgrades run earlier releases
-      - run: git config --global --add safe.directory "$PWD" && bash .ci/run
+      - run: mkdir -p build && bash .ci/run 2>&1 | tee build/console.log
+      - run: bash .ci/pack-logs
+        if: failure() || cancelled()
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with:
+          name: logs-ci
+          path: build/logs.tar.gz
       - uses: actions/upload-artifact@v4
         if: always()
         with:
           name: durations
           path: build/junit
+
+  newest-python:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: buildpack-deps:bookworm-scm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - run: mkdir -p build && bash .ci/full python 2>&1 | tee build/console.log
+      - run: bash .ci/pack-logs
+        if: failure() || cancelled()
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with:
+          name: logs-newest-python
+          path: build/logs.tar.gz

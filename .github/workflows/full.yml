@@ -9,21 +9,32 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    shell: bash   # sets pipefail, so that tee hides no failure
+
 jobs:
   full:
     strategy:
       fail-fast: false
       matrix:
         part: [tests, processes, etcd, simulator, specification, runbooks, crashes, storage, endurance, mutation, rehearsal,
-               dependencies, release]
+               dependencies, python, release]
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:
       image: buildpack-deps:bookworm-scm
-      options: --privileged --volume /var/tmp --volume /var/cache   # the hosts of the rehearsal cannot stack overlays
+      options: --privileged --init --volume /var/tmp --volume /var/cache   # the hosts of the rehearsal cannot stack overlays
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global --add safe.directory "$PWD" && bash .ci/full ${{ matrix.part }}
+      - run: mkdir -p build && bash .ci/full ${{ matrix.part }} 2>&1 | tee build/console.log
+      - run: bash .ci/pack-logs
+        if: failure() || cancelled()
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with:
+          name: logs-${{ matrix.part }}
+          path: build/logs.tar.gz
