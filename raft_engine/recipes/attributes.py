@@ -4,7 +4,6 @@ that could differ between nodes.
 
 from __future__ import annotations
 
-import array
 import ast
 import collections.abc
 import contextlib
@@ -12,7 +11,6 @@ import copy
 import dis
 import functools
 import inspect
-import io
 import textwrap
 import warnings
 from collections.abc import Iterator, Mapping
@@ -67,18 +65,6 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
         if taken:
             problem = "Shared needs this name, so its recipe may fail or change your data; choose another one"
             warnings.warn(f"{cls.__name__}.{min(taken)}: {problem}", stacklevel=4)
-
-
-def holds_data(value: object) -> bool:
-    """Return whether a value that no snapshot can store changes as it is used, like
-    `itertools.count()`.
-
-    Other values that cannot be stored, such as loggers, locks and callbacks, usually belong to the
-    process.
-    """
-    owner = getattr(value, "__self__", value)
-    is_stream = isinstance(owner, io.IOBase) and not isinstance(owner, io.StringIO | io.BytesIO)
-    return not is_stream and (isinstance(owner, collections.abc.Iterator | array.array) or hasattr(type(owner), "hexdigest"))
 
 
 def declared(cls: Any) -> dict[str, Any]:

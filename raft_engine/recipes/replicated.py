@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
 import msgspec
 
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
-from raft_engine.errors import Damaged, RaftError, Rejected
+from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
 from raft_engine.recipes.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
 from raft_engine.recipes.announcing import (
@@ -48,7 +48,7 @@ from raft_engine.recipes.announcing import (
     Expectation,
     Report,
 )
-from raft_engine.recipes.attributes import check_definition
+from raft_engine.recipes.attributes import LOCAL_HINT, check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
     PLAIN_VERSION,
@@ -385,9 +385,9 @@ class Replicated(ServedMachine):
         return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
 
     def _raft_why_log_is_safer(self) -> str:
-        if lost := self.raft_state.tracker.lost:
-            return f"a snapshot cannot hold the attribute {min(lost)}"
-        return "other code wrote the latest commands that it has applied" if self._raft_has_recomputed else ""
+        if self._raft_has_recomputed:
+            return "other code wrote the latest commands that it has applied"
+        return self.raft_state.tracker.doubt()
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED
@@ -522,6 +522,11 @@ class Replicated(ServedMachine):
         return self.raft_state.snapshot()
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
+        if last_log_id == BEFORE_LOG and (names := self.raft_state.tracker.irreversible()):
+            raise ConfigError(
+                f"{type(self).__name__}.{names[0]} can be neither stored nor reset, so a second engine in this process "
+                f"would apply commands to it twice; restart the process, and {LOCAL_HINT}"
+            )
         try:
             self.raft_state.restore(chunks)
         except (RaftError, OSError, MemoryError):  # these errors do not mean that the snapshot is invalid

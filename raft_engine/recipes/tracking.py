@@ -4,6 +4,9 @@ An undeclared attribute is state once a command has assigned it or changed its v
 whichever function. So a cache that only queries fill, or a name that commands only read, stays out.
 A mutable value also counts as changed if the class's own commands name it, or if it is large and a
 command takes it.
+
+If commands use an attribute that cannot be stored, a snapshot fails unless leaving the attribute out
+loses no data.
 """
 
 from __future__ import annotations
@@ -11,13 +14,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Collection, Iterator
 from threading import get_ident
 from types import FunctionType
 from typing import Any, Final
 
 from raft_engine.recipes import attributes
+from raft_engine.recipes.unstorable import changes_with_use, copy_of, differs_in_data, is_stateless
 from raft_engine.recipes.values.exact import CannotKeep, Reader, Writer
 from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names
@@ -25,6 +29,7 @@ from raft_engine.recipes.values.names import Names
 ABSENT: Final = object()
 COMPARED_BYTES_MAX: Final = 1024
 """The size up to which a value is compared before and after each command that takes it."""
+_COLLECTIONS: Final = (dict, list, set, deque)
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -37,7 +42,6 @@ class Tracker:
             that the attribute did not exist.
         used: The attributes that are state: the declared ones, and those that commands use.
         unstorable: Why the other first values cannot be stored.
-        lost: The attributes that hold data, but which a snapshot has left out.
         factories: The factories of the first values that are a `defaultdict`.
     """
 
@@ -52,7 +56,13 @@ class Tracker:
         self.first: dict[str, list[bytes]] = {}
         self.factories: dict[str, FunctionType] = {}
         self.unstorable: dict[str, Exception] = {}
-        self.lost: set[str] = set()
+        self._first_copies: dict[str, Any] = {}
+        """Copies of the first values in `unstorable`, as far as they can be copied."""
+        self._left_out: set[str] = set()
+        """The used attributes that the latest snapshot could not store."""
+        self._filled: set[str] = set()
+        """The undeclared and local collections that a command has made larger."""
+        self._has_run = False
         self._warned: set[str] = set()
         self._aside: Collection[str] = ()
         self._kept: dict[str, Any] = {}
@@ -64,7 +74,9 @@ class Tracker:
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
         self._named = frozenset(self.used)
-        """The attributes that the class itself names. Only these may fail a start or a snapshot, as in 0.4.0."""
+        """The attributes that the class itself names. Only these may fail a start, as in 0.4.0."""
+        self._assigned = undeclared & uses.own
+        self._unfilled = {*self._mutable, *machine.raft_local}
         self._not_of_commands = self._vars.keys() - undeclared
         """The attributes that the engine or the process assigns, perhaps while a command runs."""
         for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
@@ -90,8 +102,12 @@ class Tracker:
             raise TypeError(f"{type(self._machine).__name__}.{name}: {first}; {attributes.LOCAL_HINT}")
         else:
             self.unstorable[name] = first
-            if name in self.used:
-                self._leave_out(name, first)
+            if (copy := copy_of(value)) is not None:
+                self._first_copies[name] = copy
+            if name in self._named:
+                if isinstance(first, CannotKeep) and changes_with_use(first.value):
+                    raise self._cannot_keep(name, first)
+                self._warn(name, f"cannot be stored in snapshots: {first}")
 
     def _value(self, name: str) -> Any:
         """Return the value of an attribute, without counting that as a use."""
@@ -112,6 +128,8 @@ class Tracker:
             return error
 
     def first_value(self, name: str) -> Any:
+        if name in self._first_copies:
+            return copy_of(self._first_copies[name])
         return next(Reader(self.names).read(self.first.get(name, ())), ABSENT)
 
     def is_untouched(self, name: str) -> bool:
@@ -130,29 +148,59 @@ class Tracker:
     def undeclared(self, settled: Collection[str]) -> dict[str, Any]:
         """Return the undeclared attributes that commands use, if they have changed or their first
         value is `settled`.
+
+        Raises:
+            CannotKeep: One of them holds data and cannot be stored.
         """
         changed = {}
+        self._left_out = set()
         for name in sorted(self.used.difference(self._declared)):
             now = self.unstorable.get(name) or self._encoded(name)
             if isinstance(now, Exception):
-                self._leave_out(name, now)
+                if self._holds_data(name):
+                    raise self._cannot_keep(name, now)
+                self._left_out.add(name)
+                self._warn(name, f"cannot be stored in snapshots: {now}")
             elif now and (now != self.first.get(name) or name in settled):
                 changed[name] = self._value(name)
         return changed
 
-    def _leave_out(self, name: str, error: Exception) -> None:
-        """Warn that an undeclared attribute cannot be stored.
+    def _holds_data(self, name: str) -> bool:
+        """Return whether a used attribute that cannot be stored may hold data that a new object lacks."""
+        value = self._value(name)
+        if is_stateless(value):
+            return False
+        if self._lacks_first_value(name):
+            return self._has_run
+        if name in self._filled:
+            return True
+        first = self.first_value(name)
+        if name in self._assigned and value is not first and (callable(value) or callable(first)):
+            return True  # a command has chosen the function, so it is no callback of the process
+        return differs_in_data(first, value)
 
-        Raises:
-            CannotKeep: The class names the attribute and it holds data, so a node that restarts
-                would differ from the others.
-        """
+    def _lacks_first_value(self, name: str) -> bool:
+        return name in self.unstorable and name not in self._first_copies
+
+    def _cannot_keep(self, name: str, error: Exception) -> CannotKeep:
         owner = type(self._machine).__name__
-        if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
-            if name in self._named:
-                raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
-            self.lost.add(name)
-        self._warn(name, f"is left out of snapshots: {error}")
+        return CannotKeep(f"{owner}.{name}: {error}; keep only plain data in the attribute, or {attributes.LOCAL_HINT}")
+
+    def doubt(self) -> str:
+        """Return why a replay might restore more than the latest snapshot does, or an empty string."""
+        for name in sorted(self._left_out):
+            if not is_stateless(self._value(name)):
+                return f"commands use the attribute {name}, which a snapshot cannot hold; {attributes.LOCAL_HINT}"
+        for name in self._machine.raft_local:
+            if name in self._filled and self._size(name):
+                return (
+                    f"commands fill the attribute {name}, which no snapshot holds; if it is state, remove it from raft_local"
+                )
+        return ""
+
+    def irreversible(self) -> list[str]:
+        """Return the attributes that may hold data of commands, and that no restore can reset."""
+        return [name for name in sorted(self.used) if self._lacks_first_value(name) and self._holds_data(name)]
 
     def _warn(self, name: str, problem: str) -> None:
         if (text := f"{type(self._machine).__name__}.{name} {problem}") not in self._warned:
@@ -161,14 +209,14 @@ class Tracker:
 
     def completed(self, values: dict[str, Any]) -> dict[str, Any]:
         """Add first values to those of a snapshot, for the attributes that it lacks."""
-        missing = self.used - values.keys() - self.unstorable.keys()
+        missing = [name for name in self.used - values.keys() if not self._lacks_first_value(name)]
         return values | {
             name: self.first_value(name) for name in missing if name in self._declared or self._has_changed(name)
         }
 
     def _has_changed(self, name: str) -> bool:
-        now = self._encoded(name)
-        return now != self.first.get(name) if isinstance(now, list) else attributes.holds_data(getattr(now, "value", None))
+        now = self.unstorable.get(name) or self._encoded(name)
+        return now != self.first.get(name) if isinstance(now, list) else self._holds_data(name)
 
     # -- commands ----------------------------------------------------------------------------------
 
@@ -181,13 +229,19 @@ class Tracker:
                 its changes to them are undone. Otherwise their values would depend on the moment
                 at which each node was upgraded.
         """
+        self._has_run = True
         self._aside = aside
         for name in self.used.intersection(aside):
             self._use(name)
         before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_of_commands}
+        sizes = {name: self._size(name) for name in self._unfilled}
         try:
             yield
         finally:
+            for name, size in sizes.items():
+                if self._size(name) > size:
+                    self._filled.add(name)
+                    self._unfilled.remove(name)
             unused = self._vars.keys() - self._not_of_commands - self.used  # perhaps assigned without `__setattr__`
             changed = {name for name in unused if self._vars.get(name) is not before.get(name, ABSENT)}
             changed -= self._not_of_commands
@@ -198,6 +252,10 @@ class Tracker:
                     self._kept[name] = self.first_value(name)
             self.assign(self._kept)
             self._aside, self._kept, self._exposed = (), {}, {}
+
+    def _size(self, name: str) -> int:
+        value = self._vars.get(name)
+        return len(value) if issubclass(type(value), _COLLECTIONS) else 0
 
     def _use(self, name: str) -> None:
         self.used.add(name)
@@ -212,6 +270,7 @@ class Tracker:
         if self._machine.applying_thread != get_ident():
             self._not_of_commands.add(name)
         elif self.may_be_state(name):
+            self._assigned.add(name)
             self._use(name)
 
     def note_read(self, name: str) -> None:

@@ -6,7 +6,8 @@ the engine has ended, when leadership is handed over and every caller has its an
 the process is killed, the next start replays the log as after a crash.
 
 A node that has only computed the commands of other code again takes none. So a start with the right
-version undoes a start with a wrong one.
+version undoes a start with a wrong one. Nor does a node take a snapshot that may lack some of its state,
+because the log is enough.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from raft_engine.api.exactly_once import prefixed
+from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.api.raft import Raft
 from raft_engine.api.running_engine import RunningEngine
 from raft_engine.common.threads import in_thread
@@ -57,7 +58,7 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
             await in_thread(machine.make_durable)
         elif applied > (newest.last_log_id if newest else BEFORE_LOG) and machine.inner.applied() == BEFORE_LOG:
             async with asyncio.timeout(LIMIT_S):
-                chunks = await _view(machine)
+                chunks = _unless_empty(machine, await _view(machine))
                 first = await in_thread(next, chunks, None)  # a generator may do all its work here
             if isinstance(machine.inner, ServedMachine) and (reason := machine.inner._raft_why_log_is_safer()):  # noqa: SLF001 (a subclass may have any public name)
                 raise SnapshotDeferred(reason)  # noqa: TRY301 (one warning for all causes)
@@ -77,6 +78,20 @@ async def _view(machine: StateMachine) -> Iterator[bytes]:
         with suppress(NeedsThread):
             return iter(machine.snapshot())
     return iter(await in_thread(machine.snapshot))
+
+
+def _unless_empty(machine: ServiceMachine, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the chunks, and fail if the application has added no byte, because its `snapshot` may be a stub."""
+    if machine.keys.key_count:
+        yield next(chunks)  # the keys of raftctl
+    if isinstance(machine.inner, ExactlyOnce):
+        yield next(chunks)  # the sessions
+    size = 0
+    for chunk in chunks:
+        size += len(chunk)
+        yield chunk
+    if size == 0:
+        raise SnapshotDeferred("the method snapshot() of its state machine returned no data")
 
 
 def _until(deadline: float, chunks: Iterator[bytes]) -> Iterator[bytes]:

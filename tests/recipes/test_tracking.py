@@ -96,12 +96,11 @@ def test_a_local_attribute_stays_out():
     assert 0 == cluster.restarted(cls, cluster.snapshot(1))._count
 
 
-def test_data_that_only_a_function_uses_is_left_out_with_a_warning_if_it_cannot_be_stored(caplog):
+def test_data_that_only_a_function_uses_fails_the_snapshot_if_it_cannot_be_stored():
     cls, cluster = cluster_with(lambda app: next(app._ids))
     assert 0 == cluster.client(cls).run()
-    assert cluster.snapshot(1)
-    assert "App._ids" in caplog.text
-    assert "_ids" in cluster.nodes[1]._raft_why_log_is_safer()
+    with pytest.raises(TypeError, match=r"App\._ids"):
+        cluster.snapshot(1)
 
 
 def test_a_list_that_a_function_only_reads_is_not_replaced():

@@ -108,12 +108,17 @@ async def test_a_damaged_state_is_not_saved(started):
     assert saved(services.directory(1)) is None
 
 
-@pytest.mark.parametrize("fault", ["raises", "hangs", "never ends"])
+@pytest.mark.parametrize("fault", ["raises", "hangs", "never ends", "stub"])
 async def test_a_snapshot_that_fails_leaves_the_log_to_the_next_start(started, monkeypatch, caplog, fault):
     monkeypatch.setattr(last_snapshot, "LIMIT_S", 0.1)
     services, raft = await after_a_write(started)
     over = threading.Event()
-    faults = {"raises": lambda: 1 / 0, "hangs": over.wait, "never ends": lambda: itertools.repeat(b"")}
+    faults = {
+        "raises": lambda: 1 / 0,
+        "hangs": over.wait,
+        "never ends": lambda: itertools.repeat(b""),
+        "stub": lambda: iter([b""]),
+    }
     raft.state_machine.snapshot = faults[fault]
     await services.stop()
     over.set()

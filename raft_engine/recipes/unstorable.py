@@ -1,0 +1,133 @@
+"""Tells whether a value that no snapshot can store holds data.
+
+Only the *tools* that this module lists, such as locks and callbacks, are known to hold none. Any
+other object that cannot be taken apart is *opaque*, and counts as data.
+"""
+
+from __future__ import annotations
+
+import array
+import asyncio
+import contextvars
+import copy
+import functools
+import inspect
+import io
+import logging
+import operator
+import re
+import socket
+import struct
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Executor
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import Any, Final
+
+from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of
+from raft_engine.service.state_machine import ServedMachine
+
+_LOCKS: Final = (type(threading.Lock()), type(threading.RLock()), threading.Condition, asyncio.Lock, asyncio.Condition)
+_LOGGERS: Final = (logging.Logger, logging.LoggerAdapter)
+_LOGGING_PACKAGES: Final = ("loguru", "structlog")
+_CONSTANTS: Final = (re.Pattern, struct.Struct, operator.attrgetter, operator.itemgetter)
+_CODE: Final = (type, ModuleType, functools.partial)
+_SIGNALS: Final = (threading.Event, threading.Semaphore, asyncio.Event, asyncio.Semaphore, asyncio.Future)
+_RESOURCES: Final = (io.IOBase, socket.socket, threading.Thread, Executor, asyncio.AbstractEventLoop, contextvars.ContextVar)
+
+
+def is_stateless(value: object) -> bool:
+    """Return whether a value certainly keeps nothing from one command to the next."""
+    cls = type(value)
+    return issubclass(cls, (*_LOCKS, *_LOGGERS, *_CONSTANTS)) or cls.__module__.partition(".")[0] in _LOGGING_PACKAGES
+
+
+def changes_with_use(value: object) -> bool:
+    """Return whether a value, or the object of a bound method, changes as it is used, like `itertools.count()`."""
+    owner = getattr(value, "__self__", value)
+    if isinstance(owner, io.IOBase):
+        return isinstance(owner, io.StringIO | io.BytesIO)
+    return isinstance(owner, Iterator | array.array) or hasattr(type(owner), "hexdigest")
+
+
+def _is_tool(value: object) -> bool:
+    if is_stateless(value) or type(value) is object:
+        return True
+    is_listed = inspect.isroutine(value) or isinstance(value, (*_CODE, *_SIGNALS, *_RESOURCES, ServedMachine))
+    return is_listed and not changes_with_use(value)
+
+
+@dataclass
+class Contents:
+    """What a value contains, at any depth. Equal contents mean an unchanged value.
+
+    Attributes:
+        outline: The scalars, the addresses of the tools, and the shapes of the objects around them.
+        tools: The tools, by address.
+        has_data: Whether there is a scalar other than None and the keys of dicts. So a table of
+            callbacks has no data.
+    """
+
+    outline: list[object] = field(default_factory=list)
+    tools: dict[int, object] = field(default_factory=dict, compare=False)
+    has_data: bool = False
+
+
+def contents_of(value: object) -> Contents | None:
+    """Return the contents of a value, or None if a part is opaque."""
+    try:
+        return _taken_apart(value)
+    except Exception:  # noqa: BLE001 (a proxy may raise anything, and another thread may change the value)
+        return None
+
+
+def _taken_apart(value: object) -> Contents | None:
+    contents = Contents()
+    seen: dict[int, tuple[int, object]] = {}  # it keeps the objects alive, so that no address recurs
+    todo: list[tuple[Any, bool]] = [(value, False)]
+    while todo:
+        part, is_key = todo.pop()
+        cls: type = type(part)
+        if cls in SCALARS:
+            contents.outline.append((cls, part))
+            contents.has_data |= part is not None and not is_key
+        elif id(part) in seen:
+            contents.outline.append(("same", seen[id(part)][0]))
+        elif _is_tool(part):
+            contents.outline.append(("tool", id(part)))
+            contents.tools[id(part)] = part
+        elif (kind := kind_of(cls)) is None or hasattr(cls, "__del__"):  # a copy would release the original's resource
+            return None
+        else:
+            seen[id(part)] = len(seen), part
+            fields = fields_of(part)
+            inner = [(item, is_key) for item in fields.values()]
+            if isinstance(part, dict):
+                inner += [(key, True) for key in part]
+                inner += [(item, False) for item in (*part.values(), getattr(part, "default_factory", None))]
+            else:
+                inner += [(item, is_key) for item in kind.parts(part)]
+            contents.outline.append((cls, [*fields], len(inner)))
+            todo += inner
+    return contents
+
+
+def differs_in_data(first: object, now: object) -> bool:
+    """Return whether data may be lost if `first` takes the place of `now`."""
+    old = contents_of(first)
+    new = contents_of(now)
+    if old is None or new is None:
+        return True
+    return (old.has_data or new.has_data) and old != new
+
+
+def copy_of(value: object) -> Any:
+    """Return a copy that shares only its tools with the value, or None if there can be no such copy."""
+    contents = contents_of(value)
+    if contents is None:
+        return None
+    try:
+        return copy.deepcopy(value, dict(contents.tools))
+    except Exception:  # noqa: BLE001 (the application's own hooks for copies may raise anything)
+        return None
