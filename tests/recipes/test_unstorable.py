@@ -8,7 +8,7 @@ import queue
 import sqlite3
 import threading
 from collections import defaultdict, deque
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from types import SimpleNamespace
 
 import pytest
@@ -52,6 +52,15 @@ def after_a_command(cls):
     cluster = MemoryCluster({1: cls})
     cluster.client(cls).run()
     return cluster
+
+
+@asynccontextmanager
+async def running(directory, members, machine):
+    raft = await open_raft(directory, node_id=1, members=members, state_machine=machine)
+    try:
+        yield raft
+    finally:
+        await raft.shutdown()
 
 
 def deposit_by_name(accounts):
@@ -165,14 +174,14 @@ def test_a_database_is_neither_dropped_nor_given_the_log_twice():
 async def test_clean_stops_keep_every_deposit(tmp_path, cls):
     members = free_members(1)
     for balance in (1, 2):
-        async with open_raft(tmp_path, node_id=1, members=members, state_machine=cls) as raft:
+        async with running(tmp_path, members, cls) as raft:
             assert balance == await raft.state_machine.run()
 
 
 @pytest.mark.slow
 async def test_a_node_with_the_alarm_keeps_its_log_and_restarts_its_engine(tmp_path):
     machine = bank(Account, Account.deposit)()
-    async with open_raft(tmp_path, node_id=1, members=free_members(1), state_machine=machine) as raft:
+    async with running(tmp_path, free_members(1), machine) as raft:
         await machine.run()
         with pytest.raises(Refused):
             await raft.trigger.snapshot()
