@@ -49,8 +49,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Before a campaign a node asks whether it could win, without raising its term (dissertation
     9.6)."""
     stall_timeout_ms: int = STALL_TIMEOUT_MS
-    """A node whose disk has not answered for this long raises the alarm `disk_stalled`, is not
-    ready, and transfers its leadership to a voter whose disk works.
+    """A node whose disk has not answered for this long raises the alarm `disk_stalled`, and
+    transfers its leadership to a voter whose disk works. It is not ready while entries wait for that disk.
     """
     max_payload_entries: int = 300
     """The most entries in one append request."""

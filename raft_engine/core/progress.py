@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.types.durations import latest_durations
 from raft_engine.types.ids import Millis, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.snapshot import SnapshotMeta
@@ -71,6 +72,8 @@ class Progress:
     acked_at: Millis = NEVER
     """When the newest answered round was sent. The target has followed no other node since then."""
     heard_at: Millis | None = None
+    round_trips_ms: deque[Millis] = field(default_factory=latest_durations)
+    """How long the latest heartbeats took until their answers, which wait for no disk."""
     armed_until: Millis | None = None
     armed_upto: int = 0
     """The value of `promised` when the permission to revert was given. The permission does not

@@ -11,6 +11,7 @@ Rules:
    The answer serves every read that was waiting when the follower asked; later reads share the next
    request.
 5. A node that is recovering, excluded or out of service (`damage`) serves no read.
+6. While a stalled disk holds up the entries that a read needs, the read is refused at the next tick.
 Reads share rounds: reads that arrive during a round wait for the next round.
 Source: dissertation 6.4; openraft `raft/linearizable_read/`; etcd `read_only.go`.
 """
@@ -24,6 +25,7 @@ from raft_engine.core.leader import LeaderState, PendingRead
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.quorum import highest_agreed
 from raft_engine.core.replication import quorum_acked_at, start_round
+from raft_engine.core.stalling import holds_up_entries
 from raft_engine.core.state import RaftState, ReadWaiter
 from raft_engine.types.ids import NOBODY, LogIndex, Millis, NodeId, PeerId
 from raft_engine.types.messages import ReadIndexRequest, ReadIndexResponse
@@ -184,11 +186,19 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     """
     if not state.read_waiters:
         return
+    if holds_up_entries(state):
+        _refuse_unapplied(state, out)
     unanswered = state.leader is None and any(not read.index for read in state.read_waiters.values())
     if unanswered and now >= state.read_asked_at + state.config.election_timeout_min_ms:
         _ask_leader(state, now, out, again=True)
     for number in [number for number, read in state.read_waiters.items() if now >= read.deadline]:
         _end_wait(state, number, out)
+
+
+def _refuse_unapplied(state: RaftState, out: Outbox) -> None:
+    stalled = Refusal(RefusalCode.RECOVERING, state.stall, state.known_leader, hint="ask another node")
+    for number in [number for number, read in state.read_waiters.items() if read.index > state.applied.index]:
+        out.respond_reads(state.read_waiters.pop(number).tickets, stalled)
 
 
 def _end_wait(state: RaftState, number: int, out: Outbox) -> None:

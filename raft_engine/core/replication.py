@@ -311,6 +311,8 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         return
     if response.last.index > progress.sent_upto and response.last.term == leader.vote.term:
         raise RolledBack(_led_by_another_run(state, progress, response.last))
+    if response.check and response.round > progress.acked_round and response.round in leader.round_sent_at:
+        progress.round_trips_ms.append(now - leader.round_sent_at[response.round])
     note_contact(leader, progress, response.round, now)
     if response.accepted:
         progress.fitness = response.fitness

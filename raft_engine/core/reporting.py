@@ -9,7 +9,9 @@ from raft_engine.common.entry_waits import own_position, stalled_members
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
+from raft_engine.core.stalling import holds_up_entries
 from raft_engine.core.state import RaftState
+from raft_engine.types.durations import median
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Millis, NodeId
 from raft_engine.types.log_id import BEFORE_LOG
@@ -51,6 +53,7 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         alarms=tuple(_alarms(state, now)),
         runtime_flags=state.flags,
         out_of_service="" if damaged is None else damaged.detail,
+        held_up_by=state.stall if holds_up_entries(state) else "",
     )
 
 
@@ -81,6 +84,7 @@ def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMet
     armed: Millis | None = None
     if progress.is_armed(now) and progress.armed_until is not None:
         armed = progress.armed_until - now
+    round_trip_ms = median(progress.round_trips_ms) if progress.connected else None
     return ReplicationMetrics(
         peer=progress.peer,
         matching=state.log.get(progress.matching) or BEFORE_LOG,
@@ -90,6 +94,8 @@ def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMet
         revert_armed_ms=armed,
         snapshot_sent_bytes=progress.snapshot_offset if progress.snapshot is not None else 0,
         snapshot_size_bytes=progress.snapshot.size_bytes if progress.snapshot is not None else 0,
+        round_trip_ms=round_trip_ms,
+        round_trip_min_ms=None if round_trip_ms is None else min(progress.round_trips_ms),
     )
 
 

@@ -6,7 +6,8 @@ Rules:
 2. The stall ends after one timeout in which no wait took half as long. So a disk that answers only
    every few seconds stays stalled.
 3. A stalled node still serves what it can, because all disks may be slow together. It does not
-   campaign while its log hangs, because it could not store its own vote.
+   campaign while its log hangs, because it could not store its own vote. It is unready only while
+   the stall holds up its entries (`holds_up_entries`).
 4. A stalled leader appends a blank entry, the probe. It hands over only if the successor and a quorum
    store the probe within half a timeout. That proves that an election can succeed and will help,
    also with voters of earlier releases, which report no stall. A voter that first needs older entries or
@@ -20,8 +21,7 @@ Rule 5 applies for 20 timeouts. Waits are measured as follows:
   covers every kind of log.
 - A call on another file counts only while its thread uses almost no CPU time. Gaps between ticks and an
   application's code never count. A large commit, a busy machine and a slow command are not stalls.
-- Log output counts only if it goes to a regular file. A stopped log collector would make every node
-  unready.
+- Log output counts only if it goes to a regular file. A stopped log collector would stall every node.
 """
 
 from __future__ import annotations
@@ -50,8 +50,17 @@ def ran_ms(state: RaftState, now: Millis) -> Millis:
     return min(now - state.ticked_at, float(state.config.heartbeat_interval_ms))
 
 
+def holds_up_entries(state: RaftState) -> bool:
+    """Return whether the disk is stalled, and for a whole timeout no waiting entry was stored, or none was applied."""
+    return bool(state.stall) and max(state.log_waited_ms, state.apply_waited_ms) >= state.config.stall_timeout_ms
+
+
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Measure the wait for the log, and end a stall that is over."""
+    """Measure the waits for the state machine and the log, and end a stall that is over."""
+    if state.applied.index == state.committed or state.applied.index != state.applied_at_tick:
+        state.applied_at_tick, state.apply_waited_ms = state.applied.index, 0.0
+    else:
+        state.apply_waited_ms += ran_ms(state, now)
     if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
         state.flushed_io_at_tick, state.log_waited_ms = state.flushed_io, 0.0
     else:

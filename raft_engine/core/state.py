@@ -187,6 +187,9 @@ class RaftState:
     log_waited_ms: Millis = 0.0
     """For how long writes have been pending while `flushed_io` has stayed at `flushed_io_at_tick`."""
     flushed_io_at_tick: int = 0
+    apply_waited_ms: Millis = 0.0
+    """For how long committed entries have waited while the applied index has stayed at `applied_at_tick`."""
+    applied_at_tick: int = 0
     fitness: int = 0
     """The `Fitness` that follows from damage, stalls and `flags`. It is stored because every reply contains it."""
     leader: LeaderState | None = None

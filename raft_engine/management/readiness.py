@@ -86,8 +86,8 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return f"the node is recovering until its log holds entry {metrics.recovery.until.index}: {metrics.recovery.reason}"
     if metrics.out_of_service:
         return metrics.out_of_service
-    if stall := next((alarm.detail for alarm in metrics.alarms if alarm.code == "disk_stalled"), None):
-        return stall
+    if metrics.held_up_by:  # the alarm alone is not enough, because all disks may be slow together
+        return metrics.held_up_by
     if metrics.leader is None:
         return "no leader is known"
     return None if metrics.restoring is None else "the node is installing a snapshot"

@@ -118,7 +118,13 @@ class MetricsWatch:
 def timeless(metrics: RaftMetrics) -> RaftMetrics:
     """Return the metrics without the values that change with time alone."""
     replication = metrics.replication and {
-        node_id: msgspec.structs.replace(target, last_ack_ms_ago=None, revert_armed_ms=target.revert_armed_ms and 1.0)
+        node_id: msgspec.structs.replace(
+            target,
+            last_ack_ms_ago=None,
+            revert_armed_ms=target.revert_armed_ms and 1.0,
+            round_trip_ms=None,
+            round_trip_min_ms=None,
+        )
         for node_id, target in metrics.replication.items()
     }
     restoring = metrics.restoring and msgspec.structs.replace(metrics.restoring, restored_bytes=0)

@@ -50,6 +50,9 @@ class ReplicationMetrics(msgspec.Struct, frozen=True):
             none.
         snapshot_sent_bytes: How much of a snapshot in transfer the member has received.
         snapshot_size_bytes: The size of that snapshot.
+        round_trip_ms: The median time in which the member has answered the last 15 heartbeats. It is None
+            until five were answered, and while the member is unreachable.
+        round_trip_min_ms: The shortest of those times, which load affects least.
     """
 
     peer: PeerId
@@ -60,6 +63,8 @@ class ReplicationMetrics(msgspec.Struct, frozen=True):
     revert_armed_ms: Millis | None
     snapshot_sent_bytes: int = 0
     snapshot_size_bytes: int = 0
+    round_trip_ms: Millis | None = None
+    round_trip_min_ms: Millis | None = None
 
 
 class Alarm(msgspec.Struct, frozen=True):
@@ -140,6 +145,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
             waited. For the leader itself, a committed entry waits until it is applied.
         stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
             the leader itself while it is out of service.
+        held_up_by: The stall of the disk that keeps this node from storing or applying entries, or "".
     """
 
     me: PeerId
@@ -167,6 +173,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
     snapshot_is_point: bool = False
     waiting_ms: dict[int, Millis] = {}
     stalled_members: tuple[int, ...] = ()
+    held_up_by: str = ""
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):

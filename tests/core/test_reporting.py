@@ -4,10 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.core.events import AllowNextRevertRequested, PeerLost, PeerReplaced, PeerRolledBack, TransferLeaderRequested
+from raft_engine.core.events import (
+    AllowNextRevertRequested,
+    HeartbeatRequested,
+    PeerLost,
+    PeerReplaced,
+    PeerRolledBack,
+    TransferLeaderRequested,
+)
 from raft_engine.types.hard_state import Recovery
 from raft_engine.types.ids import Incarnation, NodeId
+from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import EMPTY_MEMBERSHIP
+from raft_engine.types.messages import AppendResponse
 from raft_engine.types.metrics import RaftMetrics, ReplicationState, ServerState
 from tests.core.builder import Node, append, at, elected, leader, leads, members, peer
 
@@ -107,3 +116,24 @@ def test_a_recovering_node_raises_an_alarm():
 
 def test_a_new_leader_s_commit_is_what_is_known_to_be_committed():
     assert seen(elected()).committed.index == 0
+
+
+def test_a_round_trip_lasts_from_a_heartbeat_to_its_first_answer():
+    node = leader()
+    mine, target = node.state.leader, node.target(2)
+    target.round_trips_ms.clear()
+
+    def answer(after_ms, *, is_heartbeat=True):
+        node.now += after_ms
+        last = node.state.log.last
+        node.hear(2, AppendResponse(mine.vote, target.session, is_heartbeat, mine.round, True, last, BEFORE_LOG, last))
+
+    for took_ms in (20, 90, 10, 40, 30):
+        assert seen(node).replication[2].round_trip_ms is None
+        node.do(HeartbeatRequested(node.ticket(), 0.0))
+        answer(took_ms)
+        answer(100)
+        node.do(HeartbeatRequested(node.ticket(), 0.0))
+        answer(100, is_heartbeat=False)
+    shown = seen(node).replication[2]
+    assert (shown.round_trip_ms, shown.round_trip_min_ms) == (30, 10)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.core.commands import AppendEntries
-from raft_engine.core.events import DiskWaited, ElectRequested, Ticked
+from raft_engine.core.commands import AppendEntries, RespondReads
+from raft_engine.core.events import DiskWaited, ElectRequested, ReadsRequested, Ticked
 from raft_engine.types.damage import Fitness
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import AppendResponse
-from raft_engine.types.outcomes import RefusalCode
+from raft_engine.types.outcomes import ReadOutcome, RefusalCode
 from tests.core.builder import append, at, code_of, entry, leader, leads, sent
 from tests.core.successors import asked, follower, report
 
@@ -144,6 +144,43 @@ def test_a_disk_that_answers_every_few_seconds_stays_stalled():
         node.hear(2, append(leads(1), at(1, index), entry(1, index + 1)))
         node.tick(2000)
         assert is_stalled(node)
+
+
+def is_held_up(node):
+    return bool(node.engine.metrics(node.now).held_up_by)
+
+
+def test_a_log_holds_up_entries_only_while_it_hangs():
+    node = hung_follower()
+    node.tick(2900)
+    assert not is_held_up(node)
+    node.tick(200)
+    assert is_held_up(node)
+    node.flush()
+    node.tick(10)
+    assert (is_stalled(node), is_held_up(node)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("waited_ms", "applies", "answers"),
+    [
+        pytest.param(3000.0, True, ["served"], id="a stall in the background"),
+        pytest.param(3000.0, False, [RefusalCode.RECOVERING], id="a stall that stops the state machine"),
+        pytest.param(0.0, False, [], id="a slow command"),
+    ],
+)
+def test_a_read_is_refused_only_if_a_stall_holds_up_its_entries(waited_ms, applies, answers):
+    node = leader(1)
+    for _ in range(4):
+        node.write()
+        node.flush()
+        if applies:
+            node.applied(node.state.log.last, 1)
+        node.do(DiskWaited("sm", waited_ms))
+        node.tick(1000)
+    commands = node.handle(ReadsRequested([node.ticket()], False, 5000.0)) + node.handle(Ticked())
+    seen = [command.outcome for command in commands if isinstance(command, RespondReads)]
+    assert ["served" if isinstance(one, ReadOutcome) else one.code for one in seen] == answers
 
 
 def test_a_node_whose_log_hangs_does_not_campaign():

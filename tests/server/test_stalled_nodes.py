@@ -74,9 +74,10 @@ async def test_a_leader_stands_back_until_its_file_answers(cluster, hang, thawed
     )
     await until(lambda: stall_of(node) and cluster.leader() not in {None, sick})
     await work
-    assert (await cluster.ask("GET", sick, "/readyz")).status_code == 503
     assert "disk_stalled" in (await cluster.ask("GET", sick, "/v1/status")).text
     assert (await cluster.ask("PUT", cluster.leader(), "/v1/kv/c", content=b"3")).status_code == 200
+    for path in ("/v1/kv/c", "/readyz"):
+        assert (await cluster.ask("GET", sick, path)).status_code == (503 if name == "log" else 200)
     thawed.set()
     await until(lambda: not stall_of(node))
     assert (await cluster.ask("GET", sick, "/v1/kv/c")).content == b"3"
