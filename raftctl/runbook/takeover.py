@@ -27,7 +27,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl.advice import Advice, Command
-from raftctl.checks.findings import Finding, Verdict, finding, unknown, with_overrides
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
 from raftctl.cluster.observation import Observation
@@ -53,6 +53,12 @@ class Takeover(msgspec.Struct, frozen=True):
     lock: HeldLock
     progress: RunProgress
 
+    @property
+    def stage(self) -> Stage:
+        stage = self.lock.holder.stage
+        assert stage is not None, "only a run that has recorded its stage is taken over"
+        return stage
+
 
 class Planned(NamedTuple):
     """A plan for one poll.
@@ -72,58 +78,105 @@ class Planned(NamedTuple):
 def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile] = ()) -> Planned:
     """Plan a new run. `own` has this machine's dead runs with the same goal, whose locks do not count."""
     held = visible_lock(session, observed)
-    dead = next((file for file in own if held is not None and file.run_id == held.holder.run), None)
-    holder = held.blocking(observed.cluster_id) if held is not None and dead is None and observed.quorum.reached else None
-    took_over = [run_id for file in own for run_id in (*state_of(file.progress.facts, State).took_over, file.run_id)]
-    earlier, stage = None, held.holder.stage if held is not None else None
-    is_same = stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in runbook.goals
-    if held is not None and stage is not None and is_same and (dead is not None or not has_journal(held.holder.run)):
-        # Commands are never taken from the lock, where they could only be forged.
-        so_far = shared(stage.progress) if dead is None else dead.progress
-        took_over += [*state_of(so_far.facts, State).took_over, held.holder.run]
-        progress = runbook.inherit(session, observed, so_far) if stage.goal == runbook.goal else None
-        earlier = None if progress is None else Takeover(held, progress)
-    took_over = list(dict.fromkeys(took_over))[-_TAKEN_OVER_MAX:]
+    if held is None:
+        return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(own, None))
+
+    dead = next((file for file in own if file.run_id == held.holder.run), None)
+    holder = None
+    if dead is None and observed.quorum.reached:
+        holder = held.blocking(observed.cluster_id)
+    replaced = _replaced_run(runbook, observed, held, dead)
+    took_over = _taken_over(own, replaced)
+    earlier = _to_continue(session, runbook, observed, replaced)
+    if earlier is None:
+        return Planned(observed, _fresh_plan(session, runbook, observed, holder), None, took_over)
+
     fresh = None
-    with ignoring(*(_OF_A_CHANGED_MEMBER if earlier else ())):
-        fresh = runbook.plan(session, observed, holder)
-    if fresh is not None:
-        findings = with_overrides(fresh.findings, session.flags.override)
-        is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)
-        is_limited = runbook.rebuilds and session.flags.is_fix  # starting anew would be one more attempt
-        if earlier is None or not (is_forced or is_limited or any(item.verdict.refuses for item in findings)):
-            plan = msgspec.structs.replace(fresh, findings=findings, node=fresh.node or runbook.node)
-            return Planned(observed, plan, None, took_over)
-    assert earlier is not None
+    with ignoring(*_OF_A_CHANGED_MEMBER):
+        fresh = _fresh_plan(session, runbook, observed, holder)
+    if fresh is not None and _may_start_anew(session, runbook, fresh):
+        return Planned(observed, fresh, None, took_over)
+
     lock = no_lock(observed, 0, holder)
-    if not observed.quorum.reached and dead is None:
-        why = f"without a quorum, raftctl cannot tell whether run {printable(earlier.lock.holder.run)} is still in progress"
-        lock = unknown(
-            lock.rule, why, lock.threshold, hint="if the run's process is gone, add --override no-lock", overridable=True
-        )
-    plan = _finishing(session, runbook, observed, earlier, fresh, lock)
-    rules = {item.rule for item in plan.findings}
-    findings = with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules])
-    return Planned(observed, msgspec.structs.replace(plan, findings=findings), earlier, took_over)
+    if dead is None and not observed.quorum.reached:
+        lock = _perhaps_in_progress(lock, held)
+    return Planned(observed, _finishing(session, runbook, observed, earlier, fresh, lock), earlier, took_over)
+
+
+def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead: RunFile | None) -> Takeover | None:
+    """Return the run in the lock if the new run replaces it. `dead` is its journal, if the run has died on this machine."""
+    stage = held.holder.stage
+    if stage is None or stage.cluster_id != observed.cluster_id or stage.goal not in runbook.goals:
+        return None
+    if dead is not None:
+        return Takeover(held, dead.progress)
+    if has_journal(held.holder.run):
+        return None
+    # Commands are never taken from the lock, where they could only be forged.
+    return Takeover(held, shared(stage.progress))
+
+
+def _taken_over(own: Sequence[RunFile], replaced: Takeover | None) -> list[str]:
+    """Return the ids of the runs that the new run replaces, and of the runs that those had replaced."""
+    runs = [(file.run_id, file.progress) for file in own]
+    if replaced is not None:
+        runs.append((replaced.lock.holder.run, replaced.progress))
+    ids = []
+    for run_id, progress in runs:
+        ids += [*state_of(progress.facts, State).took_over, run_id]
+    return list(dict.fromkeys(ids))[-_TAKEN_OVER_MAX:]
+
+
+def _to_continue(session: Session, runbook: Runbook, observed: Observation, replaced: Takeover | None) -> Takeover | None:
+    """Return the replaced run with the progress that the new run could keep, or None if the new run must start anew."""
+    if replaced is None or replaced.stage.goal != runbook.goal:
+        return None
+    progress = runbook.inherit(session, observed, replaced.progress)
+    return None if progress is None else Takeover(replaced.lock, progress)
+
+
+def _fresh_plan(session: Session, runbook: Runbook, observed: Observation, holder: LockHolder | None) -> Plan:
+    """Return the plan that starts from the first step."""
+    plan = runbook.plan(session, observed, holder)
+    findings = with_overrides(plan.findings, session.flags.override)
+    return msgspec.structs.replace(plan, findings=findings, node=plan.node or runbook.node)
+
+
+def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
+    """Return whether to start from the first step although an earlier run could be continued."""
+    if runbook.rebuilds and session.flags.is_fix:
+        return False  # that would be one more attempt, and `doctor --fix` limits them
+    if any(item.rule == "no-lock" and item.verdict is Verdict.OVERRIDDEN for item in fresh.findings):
+        return False
+    return not any(item.verdict.refuses for item in fresh.findings)
+
+
+def _perhaps_in_progress(lock: Finding, held: HeldLock) -> Finding:
+    why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
+    hint = "if the run's process is gone, add --override no-lock"
+    return unknown(lock.rule, why, lock.threshold, hint=hint, overridable=True)
 
 
 def _finishing(
     session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock: Finding
 ) -> Plan:
     """Return the plan of the remaining steps, with the rules that the earlier steps do not break."""
-    holder, progress = earlier.lock.holder, earlier.progress
-    stage = holder.stage
-    assert stage is not None
+    holder = earlier.lock.holder
+    progress = earlier.progress
+    stage = earlier.stage
     broken = {lock.rule, *runbook.broken_rules(observed, progress)}
     if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
         broken |= _NEED_A_QUORUM
     run = Run(session, runbook, progress)
     left = steps_left(run, undo=progress.undoing)
     kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
+    findings = [*kept, *_same_driver(runbook, observed, stage, left), lock]
+    rules = {item.rule for item in findings}
+    what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(
         cluster=observed.cluster,
-        what=printable(f"finish {'the rollback of ' * progress.undoing}{stage.what} on cluster {observed.cluster}"),
-        findings=[*kept, *_same_driver(runbook, observed, stage, left), lock],
+        what=printable(f"finish {what} on cluster {observed.cluster}"),
+        findings=with_overrides(findings, [rule for rule in session.flags.override if rule in rules]),
         steps=sentences(left, undo=progress.undoing),
         notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
