@@ -4,22 +4,17 @@ other run.
 
 from __future__ import annotations
 
-from typing import Final
-
-from raft_engine.common.limits import BULK_RESERVE_BYTES, LAG_MAX
+from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
-from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
+from raftctl.checks.limits import CONTACT_MS_MIN
 from raftctl.checks.recovery_advice import for_older_copy, must_retire, to_restore_quorum
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import KeyValueCounts, Replication, index_of
+from raftctl.cluster.models import Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
-from raftctl.text import by_count, human_bytes, human_ms, listed
-
-_ROW_BYTES: Final = 10
-"""The bytes that a key takes in a snapshot in addition to its name and value."""
+from raftctl.text import by_count, human_ms, listed
 
 
 def one_leader(observed: Observation) -> Finding:
@@ -130,48 +125,6 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
     measured = f"snapshot up to {end}, {log}" if end else f"no snapshot, {log}"
     holds = purged == 0 or end >= purged
     return finding("snapshot-or-log", holds, measured, "a log from entry 1, or a snapshot up to the start of the log")
-
-
-def enough_space(observed: Observation, target: int, *, discards: bool = False) -> Finding:
-    """Check that the target has space for the leader's database, and also for a full snapshot unless
-    the leader sends its database file. The database of a release before 0.4 is estimated from its rows.
-
-    With `discards`, the target's old database counts as free. If its size is unknown, that of the leader's is assumed.
-    """
-    status, leader, needed, old = observed.status(target), observed.leader, SPACE_RESERVE_BYTES, 0
-    if leader is not None:
-        counts = leader.kv or KeyValueCounts()
-        rows_bytes = counts.bytes + _ROW_BYTES * counts.keys
-        # These versions do not report the size of the database file.
-        is_estimate = leader.is_before(4)
-        has_point = leader.snapshot_is_point or leader.version.startswith("0.3.")
-        can_send = not leader.is_before(5) or not leader.has_alarm("state_unchecked")
-        takes_file = status is not None and (status.version == leader.version or not (is_estimate or status.is_before(4)))
-        sends_file = has_point and (counts.file_bytes or is_estimate) and can_send and takes_file
-        if status is not None and status.can_discard:
-            old = (status.kv.file_bytes if status.kv and status.applied else 0) or counts.file_bytes or rows_bytes
-        snapshot_bytes = 0 if sends_file else rows_bytes
-        needed += (rows_bytes if is_estimate else counts.file_bytes) + snapshot_bytes
-        # A leader that has only a checkpoint may have to take a full snapshot first.
-        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if has_point else 0)
-        if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
-            measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
-            hint = Advice(f"free {human_bytes(to_send - leader.free_bytes)} on node {leader.node_id}, or enlarge its disk")
-            others = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
-            if roomy := [one.node_id for one in others if (one.free_bytes or 0) >= to_send]:
-                hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=roomy[0]))
-            return finding("space", False, measured, f"at least {human_bytes(to_send)}", hint=hint, overridable=True)
-    required = f"at least {human_bytes(needed)}"
-    if status is None or status.free_bytes is None:
-        return finding("space", False, "free space is unknown", required, overridable=True)
-    free = status.free_bytes + (old if discards else 0)
-    hint = Advice(f"free {human_bytes(needed - free)} on node {target}, or enlarge its disk" if free < needed else "")
-    if free < needed and old and not discards:
-        first = f"free only {human_bytes(needed - free - old)}, and " if free + old < needed else ""
-        discard = Command("rejoin-node", target, discard_old_data=True)
-        hint = Advice(hint, f"or {first}give up any old data of the node", discard)
-    measured = f"{human_bytes(free)} free{' without the old data' if discards and old else ''}"
-    return finding("space", free >= needed, measured, required, hint=hint, overridable=True)
 
 
 def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, *, retires: bool = False) -> Finding:

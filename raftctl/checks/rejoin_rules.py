@@ -13,7 +13,6 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     config_settled,
-    enough_space,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -31,6 +30,7 @@ from raftctl.checks.recovery_advice import (
     is_older_copy,
     must_retire,
 )
+from raftctl.checks.space_rules import enough_space
 from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Absence, Observation

@@ -326,6 +326,32 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return not self.is_before(5)
 
     @property
+    def file_bytes(self) -> int:
+        """The size of the database file. It is 0 if the node has no such file, or does not report its size."""
+        return self.kv.file_bytes if self.kv is not None else 0
+
+    @property
+    def reports_file_size(self) -> bool:
+        return not self.is_before(4)
+
+    @property
+    def has_checkpoint(self) -> bool:
+        """Whether the node's snapshot is only a checkpoint of its database. Release 0.3 has one, but does not say so."""
+        return self.snapshot_is_point or self.version.startswith("0.3.")
+
+    def sends_file_to(self, target: NodeStatus) -> bool:
+        """Return whether this leader would send its database file to a node, and not a full snapshot."""
+        if not self.has_checkpoint:
+            return False
+        if self.reports_file_size and not self.file_bytes:
+            return False
+        if self.is_before(5) and self.has_alarm("state_unchecked"):
+            return False
+        if self.is_before(4) or target.is_before(4):  # the file's format changed with release 0.4
+            return self.version == target.version
+        return True
+
+    @property
     def cannot_start(self) -> bool:
         """Whether the last start of the node's engine failed because its files are damaged."""
         return self.has_alarm("cannot_start")

@@ -62,7 +62,7 @@ PARTS = {
         is_pure=True,
     ),
     "rules": Part(
-        _files("raftctl/checks/", "member_rules rejoin_rules restore_rules backup_rules"),
+        _files("raftctl/checks/", "member_rules space_rules rejoin_rules restore_rules backup_rules"),
         _files("tests/raftctl/test_", "member_rules rejoin_rules restore_rules backup_rules backup"),
         is_pure=True,
     ),

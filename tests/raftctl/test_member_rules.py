@@ -10,7 +10,6 @@ from raftctl.checks.findings import LockHolder
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import (
     config_settled,
-    enough_space,
     no_lock,
     no_other_recovering,
     one_leader,
@@ -20,6 +19,7 @@ from raftctl.checks.member_rules import (
     tolerance_left,
     voters_up_without,
 )
+from raftctl.checks.space_rules import enough_space
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (

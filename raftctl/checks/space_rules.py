@@ -1,0 +1,118 @@
+"""The rule `space`: the leader can send its data, and the node that is rebuilt can store it."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raft_engine.common.limits import BULK_RESERVE_BYTES
+from raftctl.advice import Advice, Command, Hint
+from raftctl.checks.findings import Finding, finding
+from raftctl.checks.limits import SPACE_RESERVE_BYTES
+from raftctl.cluster.models import KeyValueCounts, NodeStatus
+from raftctl.cluster.observation import Observation
+from raftctl.text import human_bytes
+
+_ROW_BYTES: Final = 10
+"""The bytes that a key takes in a snapshot in addition to its name and value."""
+
+
+class _Needed(NamedTuple):
+    """The free bytes that a rebuild needs."""
+
+    on_leader: int
+    on_target: int
+
+
+def enough_space(observed: Observation, target: int, *, discards: bool = False) -> Finding:
+    """Check the disks of both ends of a rebuild. With `discards`, the target's old database counts as free."""
+    leader = observed.leader
+    status = observed.status(target)
+    if leader is None:
+        return _judge_target(status, SPACE_RESERVE_BYTES, old_bytes=0, discards=discards)
+    needed = _needed(leader, status)
+    if shortage := _shortage_of_leader(observed, leader, target, needed.on_leader):
+        return shortage
+    return _judge_target(status, needed.on_target, old_bytes=_discardable_bytes(leader, status), discards=discards)
+
+
+# -- sizes -----------------------------------------------------------------------------------------
+
+
+def _needed(leader: NodeStatus, target: NodeStatus | None) -> _Needed:
+    on_leader = BULK_RESERVE_BYTES
+    on_target = SPACE_RESERVE_BYTES + _database_bytes(leader)
+    if target is not None and leader.sends_file_to(target):
+        return _Needed(on_leader, on_target)
+    # The target keeps a full snapshot beside the database that it builds from that snapshot.
+    on_target += _snapshot_bytes(leader)
+    if leader.has_checkpoint:  # the leader must write the full snapshot first
+        on_leader += _snapshot_bytes(leader)
+    return _Needed(on_leader, on_target)
+
+
+def _snapshot_bytes(node: NodeStatus) -> int:
+    counts = node.kv or KeyValueCounts()
+    return counts.bytes + _ROW_BYTES * counts.keys
+
+
+def _database_bytes(node: NodeStatus) -> int:
+    return node.file_bytes if node.reports_file_size else _snapshot_bytes(node)
+
+
+def _discardable_bytes(leader: NodeStatus, target: NodeStatus | None) -> int:
+    """Return what `--discard-old-data` would free. A database of unknown size is assumed to be like the leader's."""
+    if target is None or not target.can_discard:
+        return 0
+    if target.applied and target.file_bytes:
+        return target.file_bytes
+    return leader.file_bytes or _snapshot_bytes(leader)
+
+
+# -- verdicts --------------------------------------------------------------------------------------
+
+
+def _shortage_of_leader(observed: Observation, leader: NodeStatus, target: int, needed: int) -> Finding | None:
+    """Return the failed rule if the leader lacks space. A leader that is the target hands over, and sends nothing."""
+    free = leader.free_bytes
+    if leader.node_id == target or free is None or free >= needed:
+        return None
+    hint = _to_free(leader.node_id, needed - free)
+    others = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
+    if roomy := [one.node_id for one in others if one.free_bytes is not None and one.free_bytes >= needed]:
+        hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=roomy[0]))
+    return _space(False, f"{human_bytes(free)} free on node {leader.node_id}, which sends the data", needed, hint)
+
+
+def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, discards: bool) -> Finding:
+    if target is None or target.free_bytes is None:
+        return _space(False, "free space is unknown", needed)
+    free = target.free_bytes
+    measured = f"{human_bytes(free)} free"
+    if old_bytes and discards:
+        free += old_bytes
+        measured = f"{human_bytes(free)} free without the old data"
+    if free >= needed:
+        return _space(True, measured, needed)
+    missing = needed - free
+    hint = _to_free(target.node_id, missing)
+    if old_bytes and not discards:
+        hint = Advice(hint, _to_discard(target.node_id, missing - old_bytes))
+    return _space(False, measured, needed, hint)
+
+
+# -- wording ---------------------------------------------------------------------------------------
+
+
+def _space(holds: bool, measured: str, needed: int, hint: Hint = "") -> Finding:
+    return finding("space", holds, measured, f"at least {human_bytes(needed)}", hint=hint, overridable=True)
+
+
+def _to_free(node: int, missing: int) -> Advice:
+    return Advice(f"free {human_bytes(missing)} on node {node}, or enlarge its disk")
+
+
+def _to_discard(node: int, still_missing: int) -> Advice:
+    discard = Command("rejoin-node", node, discard_old_data=True)
+    if still_missing > 0:
+        return Advice(f"or free only {human_bytes(still_missing)}, and give up any old data of the node", discard)
+    return Advice("or give up any old data of the node", discard)
