@@ -9,7 +9,7 @@ import re
 from functools import cache
 from importlib import import_module
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 
 @cache
