@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_USER
+from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_ENGINE
 
 SAVED_KEYS: Final = "/var/tmp/saved.raftbackup"  # noqa: S108 (advice for a command that refuses an existing file)
 """A place for a backup that the user of the service can write."""
@@ -29,8 +29,8 @@ class Deployment(msgspec.Struct, frozen=True):
         """Return a command of `raft-engine` as it must be typed on the machine. Other commands stay as they are."""
         if not words or words[0] != "raft-engine":
             return tuple(words)
-        as_user = ("sudo", "-u", SERVICE_USER) if self.is_service else ()
-        return (*as_user, *(self.config if word == "node.toml" else word for word in words))
+        program = SERVICE_ENGINE if self.is_service else words[:1]
+        return (*program, *(self.config if word == "node.toml" else word for word in words[1:]))
 
 
 SHIPPED: Final = Deployment(SERVICE_CONFIG, is_service=True)

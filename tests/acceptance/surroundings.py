@@ -17,7 +17,7 @@ from tests.ports import free_ports
 
 PROGRAMS = {
     "ssh": 'export NODE="${{1##*[a-z]}}"; shift; exec bash -c "${{*//\\/etc\\/raft/{directory}/n$NODE}}"',
-    "sudo": '[ "$1" = -u ] && shift 2; exec "$@"',
+    "sudo": '[ "$1" = -u ] && shift 2; exec "${{@#/usr/local/bin/}}"',
     "systemctl": 'exec 3<>/dev/tcp/127.0.0.1/{port}; echo "$1 $NODE" >&3; read -r _ <&3',
     "raft-engine": 'exec "{python}" -m raft_engine "$@"',
     "apt-get": 'echo "$NODE $*" >> "{directory}/installed"; [ ! -e "{directory}/apt-fails" ]',

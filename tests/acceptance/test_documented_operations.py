@@ -360,7 +360,7 @@ def test_inspect(lived_in: LivedIn, tmp_path):
     for segment in copy.glob("log/*.seg"):
         segment.write_bytes(segment.read_bytes().replace(b"will be damaged", b"WILL BE DAMAGED"))
     with reading(lived_in, "troubleshooting.md", "inspect") as page:
-        page.next({"sudo -u raft ": "", "/var/lib/raft": copy}, code=14)
+        page.next({"sudo -u raft /usr/local/bin/": "", "/var/lib/raft": copy}, code=14)
 
 
 def reconfigure(cluster: LivedIn, extra: Callable[[int], str], holds: Callable[[dict], object], tls) -> None:

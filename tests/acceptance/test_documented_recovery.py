@@ -39,7 +39,7 @@ def save(cluster: LivedIn, name: str) -> None:
 def on(cluster: LivedIn, node_id: int) -> dict[str, object]:
     """Return what the page's paths are on the machine of a node."""
     node = cluster.machines[node_id]
-    logins = {f"ssh 10.0.0.{host} sudo {user}": "" for host in (1, 2) for user in ("-u raft ", "")}
+    logins = {f"ssh 10.0.0.{host} sudo {user}": "" for host in (1, 2) for user in ("-u raft /usr/local/bin/", "")}
     paths = {"/var/lib/raft": node.data, "/etc/raft/node.toml": node.config, "/var/tmp": node.config.parent}
     return logins | paths | {"n1.json": f"n{node_id}.json"}
 

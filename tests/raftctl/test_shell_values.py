@@ -53,7 +53,7 @@ def ssh(tmp_path: Path, monkeypatch) -> Path:
     )
     programs = {
         "ssh": '#!/bin/sh\nshift\nexec sh -c "$*"\n',
-        "sudo": '#!/bin/sh\n[ "$1" = -u ] && shift 2\nexec "$@"\n',
+        "sudo": '#!/bin/sh\n[ "$1" = -u ] && shift 2\nprogram=${1#/usr/local/bin/}\nshift\nexec "$program" "$@"\n',
         "raft-engine": f"#!{sys.executable}\n{record}\nprint('/var/lib/raft/retired-20260101T000000Z')\n",
         "systemctl": f"#!{sys.executable}\n{record}\n",
     }

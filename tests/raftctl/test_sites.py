@@ -20,7 +20,7 @@ from tests.raftctl.reports import entry, report
 
 pytestmark = pytest.mark.usefixtures("clock")
 SERVICE = {"config": "/etc/raft/node.toml", "is_service": True}
-ENGINE = "sudo -u raft raft-engine"
+ENGINE = "sudo -u raft /usr/local/bin/raft-engine"
 
 
 @pytest.fixture

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.storage.identity import Identity, encode_identity
+from raft_engine.types.replaced import ReplacedCluster
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers import ssh
 from raftctl.runbook.drivers.command import CommandDriver
@@ -109,6 +111,16 @@ def test_only_the_machine_of_the_node_obeys(raftctl, machines, monkeypatch, name
     monkeypatch.setattr(CommandDriver, "check", lambda _driver: None)
     raftctl("rolling-restart --only 3 --driver ssh --yes", code=8 if code else 0)
     assert bool(machines.events) == (code == 0)
+
+
+@pytest.mark.parametrize(
+    ("own", "replaced", "code"), [("{id}", "0123", 0), ("", "0123", 0), ("damaged!", "0123", 0), ("0123", "{id}", 5)]
+)
+def test_the_ids_of_replaced_clusters_do_not_count(raftctl, machines, cluster, own, replaced, code):
+    identity = Identity("demo", 3, "3" * 32, cluster_id=own, replaces=(ReplacedCluster(replaced),))
+    text = encode_identity(identity).decode().replace("{id}", cluster.nodes[3]["cluster_id"])
+    machines.write(3, "data/identity.json", text)
+    raftctl("rolling-restart --only 3 --driver ssh --dry-run", code=code)
 
 
 @pytest.mark.parametrize("mode", ["--dry-run", "--yes"])

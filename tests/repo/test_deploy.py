@@ -55,7 +55,13 @@ def test_the_alerts_are_raised_in_recorded_situations():
 def test_the_documented_driver_wipes_as_the_user_of_the_unit():
     [user] = re.findall(r"^User=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
     commands = re.findall(r"^(?:wipe|restore) = .*", (ROOT / "docs" / "runbooks.md").read_text(), re.MULTILINE)
-    assert [f"sudo -u {user} raft-engine " in command for command in commands] == [True, True]
+    assert [f"sudo -u {user} /usr/local/bin/raft-engine " in command for command in commands] == [True, True]
+
+
+def test_no_command_lets_sudo_search_for_our_programs():
+    """In the RHEL family, sudo does not search /usr/local/bin."""
+    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("raft*/**/*.py"), *SYSTEMD.iterdir()]
+    assert [file for file in files if re.search(r"sudo (-u \S+ )?raft(ctl|-engine)", file.read_text("utf-8"))] == []
 
 
 def test_the_documented_data_directory_is_that_of_the_unit():

@@ -47,9 +47,9 @@ _NAMES: Final = frozenset(
 _RETIRED: Final = re.compile(r"[\w.:@%+=,/~-]*retired-[0-9TZ-]+")
 _EXAMPLES: Final = {
     "stop": "ssh HOST sudo systemctl stop raft-engine",
-    "wipe": "ssh HOST sudo -u raft raft-engine wipe --config FILE --recover-until {recover_until}",
+    "wipe": "ssh HOST sudo -u raft /usr/local/bin/raft-engine wipe --config FILE --recover-until {recover_until}",
     "start": "ssh HOST sudo systemctl start raft-engine",
-    "restore": "ssh HOST sudo -u raft raft-engine restore --config FILE --retired {retired}",
+    "restore": "ssh HOST sudo -u raft /usr/local/bin/raft-engine restore --config FILE --retired {retired}",
     "check": "ssh HOST sudo true",
 }
 _TAIL_LINES: Final = 5

@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_USER
+from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE
 from raftctl.advice import Advice, Command, OtherCommand
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
@@ -20,7 +20,7 @@ from raftctl.runbook.drivers.command import CommandDriver, last_lines
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.framework import Run
 
-_ENGINE: Final = f"sudo -u {SERVICE_USER} /usr/local/bin/raft-engine"
+_ENGINE: Final = shlex.join(SERVICE_ENGINE)
 _COMMANDS: Final = {
     "check": f"sh -c 'systemctl cat {SERVICE} >/dev/null && {_ENGINE} --version'",
     "stop": f"systemctl stop {SERVICE}",
@@ -33,13 +33,16 @@ _NOT_INSTALLED, _OTHER_NODE = 97, 98
 _IF_THIS_NODE: Final = rf"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
 setting() {{ sed -nE "s/^\s*$1\s*=\s*(\"([^\"]*)\"|'([^']*)'|([0-9]+)).*/\2\3\4/p" {SERVICE_CONFIG}; }}
-id=$(cd /etc/raft && grep -aso '"cluster_id": *"[0-9a-f]*"' "$(setting data.dir)/identity.json" | cut -d '"' -f 4)
+id=$(cd /etc/raft && grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json" | head -n 1 | cut -d '"' -f 4)
 found="node $(setting node.id) of cluster $(setting cluster)"
 [ "$found" = "$1" ] || {{ echo "this machine has $found"; exit {_OTHER_NODE}; }}
 [ "${{id:-$2}}" = "${{2:-$id}}" ] || {{ echo "this machine has another cluster of that name"; exit {_OTHER_NODE}; }}
 shift 2 && exec "$@"
 """
-"""Runs a command if `$1` describes the machine's node. The cluster id `$2` is compared if both sides have one."""
+"""Runs a command if `$1` describes the machine's node. The cluster id `$2` is compared if both sides have one.
+
+The node's own id stands before `replaces`, which has the ids of the clusters before a recovery or a restore.
+"""
 
 
 class SshDriver(CommandDriver):
