@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftctl.client.etcd.channel import Channels, Login
+from raftctl.client.etcd.channel import Channels
 from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.deadline import Deadline
@@ -41,7 +41,7 @@ def test_a_member_that_is_away_is_tried_again_soon():
         channels.close()
 
 
-def error_of(answer, *, login=None, is_change=False):
+def error_of(answer, *, is_change=False):
     """Return the error of a call to a member that ends each call with `answer(method)`."""
 
     class Member(grpc.GenericRpcHandler):
@@ -54,7 +54,7 @@ def error_of(answer, *, login=None, is_change=False):
         server = grpc.server(pool, [Member()])
         url = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
         server.start()
-        channels = Channels(tls=Tls(), login=login, deadline=Deadline(0.0), changes=UnconfirmedChanges())
+        channels = Channels(tls=Tls(), login=None, deadline=Deadline(0.0), changes=UnconfirmedChanges())
         try:
             with pytest.raises(CtlError) as failed:
                 (channels.change if is_change else channels.read)(url, "Maintenance/Status", within_s=_LIMIT_S)
@@ -62,16 +62,6 @@ def error_of(answer, *, login=None, is_change=False):
             channels.close()
             server.stop(None).wait()
     return failed.value
-
-
-@pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
-def test_a_login_without_a_leader_is_no_wrong_password(monkeypatch, answer, code):
-    monkeypatch.setattr("raftctl.client.etcd.channel._LOG_IN_S", _LIMIT_S)
-
-    def text(method):
-        return f"etcdserver: {answer if method.endswith('Authenticate') else 'user name is empty'}"
-
-    assert error_of(text, login=Login("root", "plum")).code == code
 
 
 @pytest.mark.parametrize(

@@ -9,10 +9,9 @@ import functools
 import os
 import re
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.etcd.metrics import metrics_of
@@ -22,9 +21,10 @@ from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
-from raftctl.text import printable
+from raftctl.text import printable, typed_bytes
 
 PORT: Final = 2379
 _TEXT_MAX: Final = 300
@@ -33,18 +33,19 @@ _PLACE: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed t
 _OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
 _PROBE_TIMEOUT_S: Final = 2.0
-_LOG_IN_S: Final = 3.0
+_LOGIN_PAUSE_S: Final = 3.0
+"""The time between two logins at a member that gives no token."""
+_DENIED: Final = frozenset({"unauthorized", "forbidden"})
 _MAY_BE_DONE: Final = Advice("it may have been carried out", see("status"))
 _SILENT: Final = Advice(
     "the member may hang, or may have been started without a quorum", "check its log, and start the other members"
 )
 _LOGIN: Final = "log in with --user and --password-file, or with --cert and --key"
-_NO_LEADER: Final = (
-    "no_leader",
-    "runs, but the login timed out. A login needs a leader, so the quorum may be lost",
-    Advice("start the members that are down", "or use a client certificate, which needs no login: --cert FILE --key FILE"),
+_TO_FINISH_LOGIN: Final = Advice(
+    "start the members that are down",
+    "if all members run, use a longer --request-timeout",
+    "or use a client certificate with the role root, which needs no login: --cert FILE --key FILE",
 )
-_NO_VOTER: Final = ("not_an_endpoint", "is a learner, which cannot handle a login", "name a voter: --endpoint URL")
 _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("no leader", "no_leader", see("doctor")),
     ("leader changed", "no_leader", "run the command again"),
@@ -69,17 +70,26 @@ The gRPC status alone is ambiguous: etcd reports missing permissions with three 
 """
 
 
-class Login:
-    """A user of etcd."""
+class _FailedLogin(NamedTuple):
+    """A login that gave no token, although the password was not refused.
 
-    def __init__(self, user: str, password: str) -> None:
-        self.user = user
-        self.password = password
+    Attributes:
+        error: The reason, or None if authentication is not enabled.
+        retry_at: The earliest time for the next login at this member.
+    """
+
+    error: CtlError | None
+    retry_at: float = 0.0
+
+
+class Login:
+    """A user of etcd, and the time limit of one login."""
+
+    def __init__(self, user: str, password: str, within_s: float = REQUEST_TIMEOUT_S) -> None:
+        self.user = typed_bytes(user)
+        self.password = typed_bytes(password)
+        self.within_s = within_s
         self.token = ""
-        self.not_before = 0.0
-        """The earliest time at which to try the login again."""
-        self.obstacle: tuple[str, str, Hint] | None = None
-        """Why the last login gave no token: an error code, a description of the member's state, and a hint."""
 
 
 class Channels:
@@ -99,7 +109,8 @@ class Channels:
         self._changes = changes
         self._verbose = verbose
         self._open: dict[str, Any] = {}
-        self._lock = threading.Lock()
+        self._failed_logins: dict[str, _FailedLogin] = {}
+        """By URL, because a member that hangs or is cut off says nothing about the others."""
 
     def close(self) -> None:
         for channel in self._open.values():
@@ -141,10 +152,11 @@ class Channels:
             CtlError: The stream broke off.
         """
         call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
+        token = self._token(url, is_needed=True)
         try:
-            yield from call(b"", timeout=self._limit_s(url, within_s), metadata=self._metadata(url))
+            yield from call(b"", timeout=self._limit_s(url, within_s), metadata=_metadata(token))
         except self._grpc.RpcError as error:
-            raise self._error(error, url, within_s, is_change=False) from None
+            raise self._first_error(url, token, self._error(error, url, within_s, is_change=False)) from None
 
     def metrics(self, url: str, within_s: float) -> Metrics | None:
         """Return the metrics of a member, or None if the member's client URL does not serve metrics.
@@ -157,25 +169,40 @@ class Channels:
         return found if found != Metrics() else None
 
     def _call(self, url: str, method: str, request: bytes, within_s: float, *, is_change: bool) -> bytes:
-        for is_last in (False, True):
-            limit_s = self._limit_s(url, within_s)
-            used = self._login.token if self._login is not None else ""
+        call: Callable[..., bytes] = self._channel(url).unary_unary(f"/etcdserverpb.{method}")
+        limit_s = self._limit_s(url, within_s)
+
+        def send(token: str) -> bytes:
             if self._verbose:
                 sys.stderr.write(f"{method} {printable(url)}\n")
             try:
-                call: Callable[..., bytes] = self._channel(url).unary_unary(f"/etcdserverpb.{method}")
-                return call(request, timeout=limit_s, metadata=self._metadata(url))
+                return call(request, timeout=limit_s, metadata=_metadata(token))
             except self._grpc.RpcError as error:
-                failed = self._error(error, url, limit_s, is_change=is_change)
-                if self._login is not None and self._login.obstacle and "user name is empty" in failed.message:
-                    code, text, hint = self._login.obstacle
-                    raise CtlError(code, f"{url} {text}", hint=hint) from None
-                if failed.code != "unauthorized" or self._login is None or not used or is_last:
-                    raise failed from None
-                with self._lock:  # a token expires after some idle minutes
-                    if self._login.token == used:
-                        self._login.token = ""
-        raise AssertionError("the second try returns or raises")
+                raise self._error(error, url, limit_s, is_change=is_change) from None
+
+        used = self._token(url, is_needed=False)
+        try:
+            return send(used)
+        except CtlError as error:
+            if self._login is None or error.code not in _DENIED or (used and error.code == "forbidden"):
+                raise
+            if used and self._login.token == used:
+                self.log_out()  # a token expires after some idle minutes
+        token = self._token(url, is_needed=True)
+        try:
+            return send(token)
+        except CtlError as error:
+            raise self._first_error(url, token, error) from None
+
+    def _first_error(self, url: str, token: str, error: CtlError) -> CtlError:
+        """Return the login's error if a call was denied for lack of a token, otherwise `error`.
+
+        Without a token, etcd takes the client certificate's name for the user, and complains about that user.
+        """
+        failed = self._failed_logins.get(url)
+        if token or error.code not in _DENIED or failed is None or failed.error is None:
+            return error
+        return CtlError(failed.error.code, failed.error.message, hint=failed.error.hint)  # callers add hints to it
 
     def _limit_s(self, url: str, within_s: float) -> float:
         left_s = self.deadline.left_s
@@ -183,41 +210,51 @@ class Channels:
             raise CtlError("no_time", f"{url} was not asked, because --timeout has expired", hint="use a longer --timeout")
         return min(within_s, left_s)
 
-    def _metadata(self, url: str) -> tuple[tuple[str, str], ...]:
+    def _token(self, url: str, *, is_needed: bool) -> str:
+        """Return a token, which is valid on all members, or "" if there is none.
+
+        Without a leader no client can log in, but many versions of etcd report their status without a login.
+        So a login that has failed is repeated only for a call that needs the token.
+
+        Raises:
+            CtlError: `unauthorized` or `forbidden` if etcd refuses the password.
+        """
         login = self._login
         if login is None:
-            return ()
-        with self._lock:
-            if not login.token and time.monotonic() >= login.not_before:
-                self._log_in(login, url)
-        return (("token", login.token),) if login.token else ()
+            return ""
+        failed = self._failed_logins.get(url)
+        is_due = failed is None or (is_needed and time.monotonic() >= failed.retry_at)
+        if not login.token and is_due:
+            if failed := self._log_in(login, url):
+                self._failed_logins[url] = failed
+            else:
+                self._failed_logins.clear()
+        return login.token
 
-    def _log_in(self, login: Login, url: str) -> None:
-        """Get a token, which is valid on all members.
-
-        If the member at `url` is a learner or is down, another member is asked. Without a leader no client
-        can log in, but many versions of etcd report their status without a login.
-        """
-        has_met_learner = False
+    def _log_in(self, login: Login, url: str) -> _FailedLogin | None:
+        """Give `login` a token, or return why there is none. If the member at `url` is a learner, others are asked."""
         for place in dict.fromkeys((url, *self._open)):
             call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")
+            limit_s = self._limit_s(place, login.within_s)
             try:
-                reply = call(encode({1: login.user, 2: login.password}), timeout=self._limit_s(place, _LOG_IN_S))
+                reply = call(encode({1: login.user, 2: login.password}), timeout=limit_s)
             except self._grpc.RpcError as error:
                 text = error.details() or ""
-                if "learner" in text or (error.code().name == "UNAVAILABLE" and "etcdserver" not in text):
-                    has_met_learner |= "learner" in text
+                is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in text
+                if "learner" in text or (is_down and place != url):
                     continue
-                failed = self._error(error, place, _LOG_IN_S, is_change=False)
-                if failed.code in {"unauthorized", "forbidden"} and "not enabled" not in failed.message:
+                if "not enabled" in text:
+                    return _FailedLogin(None)
+                failed = self._error(error, place, limit_s, is_change=False)
+                if is_down:
+                    return _FailedLogin(failed)
+                if failed.code in _DENIED:
                     raise failed from None
-                login.not_before = time.monotonic() + _LOG_IN_S
-                login.obstacle = _NO_LEADER if failed.code in {"unreachable", "no_leader"} else None
-            else:
-                login.obstacle = None
-                login.token = "".join(texts(decode(reply), 2)[-1:])
-            return
-        login.obstacle = _NO_VOTER if has_met_learner else None
+                return _FailedLogin(_unfinished_login(url, failed), time.monotonic() + _LOGIN_PAUSE_S)
+            login.token = "".join(texts(decode(reply), 2)[-1:])
+            return None
+        message = f"{url} is a learner, which cannot handle a login"
+        return _FailedLogin(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
 
     def _channel(self, url: str) -> Any:
         if url not in self._open:
@@ -306,6 +343,18 @@ class Channels:
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
+
+
+def _metadata(token: str) -> tuple[tuple[str, str], ...]:
+    return (("token", token),) if token else ()
+
+
+def _unfinished_login(url: str, cause: CtlError) -> CtlError:
+    """Return the error for a member that answers other calls, but has not finished a login."""
+    if cause.code in {"unreachable", "no_leader"}:
+        message = f"{url} runs, but the login timed out. A login needs a leader, so the quorum may be lost"
+        return CtlError("no_leader", message, hint=_TO_FINISH_LOGIN)
+    return CtlError(cause.code, f"the login did not finish: {cause.message}", hint=cause.hint)
 
 
 def _grpc() -> Any:

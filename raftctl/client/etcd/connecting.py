@@ -39,7 +39,7 @@ def connect(
     Raises:
         CtlError: `config` if the settings cannot be used.
     """
-    login = Login(settings.user, settings.password) if settings.user is not None else None
+    login = Login(settings.user, settings.password, settings.request_timeout_s) if settings.user is not None else None
     channels = Channels(tls=tls, login=login, deadline=deadline, changes=changes, verbose=settings.flags.verbose)
     entry, name = settings.context, settings.context_name
     if entry is None or name is None:

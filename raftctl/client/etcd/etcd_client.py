@@ -284,6 +284,12 @@ class EtcdClient:
                 raise
             return None
 
+    def check_login(self, url: str) -> None:
+        """Raise the login's error if a member runs at a URL, but tells nothing because the login did not finish."""
+        reply = or_error(self._status_at, url)
+        if isinstance(reply, CtlError) and reply.code == "no_leader":
+            raise reply
+
     def cluster_at(self, url: str) -> str | None:
         """Return the id of the cluster that answers at a URL; see `answer_at`."""
         return None if (status := self.answer_at(url)) is None else f"{status.header.cluster:x}"

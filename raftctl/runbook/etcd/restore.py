@@ -323,6 +323,9 @@ class EtcdRestore(Runbook):
         """Return a reason if any member has answered for the restored cluster.
 
         A running member does not answer until it first reaches a quorum, so the method waits for an election.
+
+        Raises:
+            CtlError: A login did not finish, so it is unknown which cluster a member serves.
         """
         if self._successor(run) is not None or not run.has_begun("start"):
             return None
@@ -332,6 +335,7 @@ class EtcdRestore(Runbook):
             if self.state.serves:
                 return _SERVES
             if len(listening(self.params.members).keys() - clusters.keys()) < majority(len(self._nodes)) or not again():
+                call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
                 return None
 
     def _put_back(self, run: Run) -> None:
