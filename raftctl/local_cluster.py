@@ -21,7 +21,7 @@ import msgspec
 
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId
-from raftctl.config.environment import variable
+from raftctl.config.environment import variable, without_secrets
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path, path_of, state_path, variable_path
@@ -213,6 +213,7 @@ class Sandbox:
                     stdout=log,
                     stderr=log,
                     start_new_session=True,
+                    env=without_secrets(),
                 )
             node = self.state.nodes[number]
             node.pid, node.began = process.pid, _began(process.pid) or 0
@@ -277,6 +278,7 @@ class Sandbox:
             capture_output=True,
             text=True,
             check=False,
+            env=without_secrets(),
         )
         if done.returncode != 0:
             why = done.stderr.strip() or f"exit status {done.returncode}"

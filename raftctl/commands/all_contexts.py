@@ -75,6 +75,9 @@ def _config_of(session: Session) -> ConfigFile:
             f"--all-contexts cannot be combined with --{given[0].replace('_', '-')}",
             "each context uses its own endpoints and credentials",
         )
+    if ":" in (session.flags.user or variable("USER") or ""):
+        message = "--all-contexts would send the password in --user or RAFTCTL_USER to every cluster"
+        raise usage(message, "give each context its user and its password-file")
     for secret in SECRETS:
         for name in (secret, f"{secret}_FILE"):
             if variable(name) is not None:

@@ -12,6 +12,7 @@ from raftctl.commands.completers import complete_contexts
 from raftctl.commands.options import ContextArgument, argument, option
 from raftctl.config.editing import add_context, remove_context, use_context
 from raftctl.config.environment import variable
+from raftctl.config.etcd_user import masked, masked_in_toml
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.manifest import read_manifest
@@ -50,9 +51,15 @@ def show(session: Session, name: Annotated[str | None, argument("[NAME]", autoco
         raise no_such_context(chosen, config)
     data: dict[str, Any] = {"name": chosen, **msgspec.to_builtins(config.contexts[chosen], str_keys=True)}
     data["endpoints"] = [without_passwords(url) for url in data["endpoints"]]
+    if _holds_password(config.contexts[chosen]):
+        data["user"] = masked(data["user"])
     session.output.show(
         "context", data, [f"{key}: {_flat(value)}" for key, value in data.items() if value not in (None, {})], names=[chosen]
     )
+
+
+def _holds_password(entry: ContextEntry) -> bool:
+    return ":" in (entry.user or "") and entry.password_file is None
 
 
 def _flat(value: object) -> str:
@@ -108,7 +115,7 @@ def add(
         cert=absolute_file(flags.cert, "--cert"),
         key=absolute_file(flags.key, "--key"),
         engine=flags.engine.value if flags.engine else None,
-        user=flags.user,
+        user=_user_to_store(session),
         password_file=absolute_file(flags.password_file, "--password-file"),
         timeout=flags.timeout,
         request_timeout=flags.request_timeout,
@@ -131,6 +138,18 @@ def add(
         except CtlError as error:
             session.output.warn(error.message, error.hint.under("to rebuild or restore members"))
     session.output.show("context", data, view, names=[name])
+
+
+def _user_to_store(session: Session) -> str | None:
+    """Return the name in `--user`. Only with `--password-file` can a colon be a part of a stored name."""
+    typed = session.flags.user
+    if typed is None or ":" not in typed:
+        return typed
+    if session.flags.password_file is not None:
+        return session.settings.user
+    hint = "set RAFTCTL_PASSWORD, or give the context a password-file"
+    session.output.warn("the password in --user is not stored", hint)
+    return typed.partition(":")[0]
 
 
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
@@ -181,6 +200,8 @@ def show_path(session: Session) -> None:
 def view(session: Session) -> None:
     """Show the configuration file."""
     text = without_passwords(text_of(config_path()))
+    if any(map(_holds_password, parse(text, config_path()).contexts.values())):
+        text = masked_in_toml(text)
     config = parse(text, config_path())
     data = msgspec.to_builtins(config, str_keys=True)
     session.output.show("config", data, [Verbatim(text.rstrip("\n"))] if text else [], names=sorted(config.contexts))

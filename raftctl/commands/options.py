@@ -92,7 +92,7 @@ _COMMON_OPTIONS: Final = (
     option("--cert FILE", "Client certificate."),
     option("--key FILE", "Client key; default: the .key file next to --cert."),
     option("--engine ENGINE", "The cluster's engine: raft or etcd.", case_sensitive=False),
-    option("--user NAME", "etcd user name."),
+    option("--user NAME", "etcd user name, or NAME:PASSWORD."),
     option("--password-file FILE", "File with the user's password (or RAFTCTL_PASSWORD)."),
     option("--color WHEN", "auto, always or never; NO_COLOR is respected.", case_sensitive=False),
     option("--quiet -q", "Print no notes on stderr."),

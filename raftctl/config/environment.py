@@ -49,6 +49,14 @@ def etcdctl_variable(name: str) -> str | None:
     return unquoted(os.environ.get(f"ETCDCTL_{name}", "")) or None
 
 
+def without_secrets() -> dict[str, str]:
+    """Return the environment for another program, without raftctl's token and password."""
+    hidden = {f"RAFTCTL_{name}" for name in SECRETS}
+    if ":" in (variable("USER") or ""):
+        hidden.add("RAFTCTL_USER")
+    return {name: value for name, value in os.environ.items() if name not in hidden}
+
+
 def unquoted(text: str) -> str:
     """Return `text` without surrounding white space and quotes. Docker's env files and `jq` leave such quotes in a value."""
     bare = text.strip("\ufeff \t\r\n")

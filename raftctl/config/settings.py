@@ -360,9 +360,35 @@ class Settings:
 
     @property
     def user(self) -> str | None:
-        """The user of etcd."""
+        """The name of the etcd user."""
         written = self._written("user")
-        return None if written is None else written.text
+        if written is None:
+            return None
+        return written.text if self.password_in_user is None else written.text.partition(":")[0]
+
+    @property
+    def password_in_user(self) -> str | None:
+        """The password of a user that is written as NAME:PASSWORD, or None.
+
+        As in etcdctl, the colon belongs to the name if another password is given separately.
+        """
+        written = self._written("user")
+        if written is None or ":" not in written.text:
+            return None
+        password = written.text.partition(":")[2]
+        is_given = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
+        is_user_of_context = self.context is not None and self.context.user == written.text
+        if (is_given or is_user_of_context) and self._separate_password not in {None, password}:
+            return None
+        return password
+
+    @functools.cached_property
+    def _separate_password(self) -> str | None:
+        from_env = variable("PASSWORD")
+        if from_env is not None and self.flags.password_file is None:
+            return from_env
+        path = self._path("password_file")
+        return None if path is None else _secret_in(path, "password").rstrip("\r\n")
 
     @property
     def password(self) -> str:
@@ -371,13 +397,12 @@ class Settings:
         Raises:
             CtlError: `config` if no password is configured.
         """
-        from_env = variable("PASSWORD")
-        path = self._path("password_file")
-        if from_env is not None and self.flags.password_file is None:
-            return from_env
-        if path is None:
-            raise CtlError("config", f"the user {self.user} needs a password", hint="name its file: --password-file FILE")
-        return _secret_in(path, "password").rstrip("\r\n")
+        if self.password_in_user is not None:
+            return self.password_in_user
+        if self._separate_password is None:
+            hint = "pass --password-file FILE, or set RAFTCTL_PASSWORD"
+            raise CtlError("config", f"the user {self.user} needs a password", hint=hint)
+        return self._separate_password
 
     @property
     def secret_files(self) -> list[Path]:

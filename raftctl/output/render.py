@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TextIO
 from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.progress import ProgressBar
 from raftctl import signals
-from raftctl.advice import Advice, Command, Hint, Labelled
+from raftctl.advice import Advice, Command, Hint, Labelled, Placeholder
 from raftctl.cluster.sites import Site
 from raftctl.command_table import repeated_options
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
@@ -197,6 +197,8 @@ class Output:
             endpoints = ",".join(self._settings.endpoints) if flags.endpoint else None
         except CtlError:  # an invalid URL may hold a password
             return {}
+        if flags.user is not None and ":" in flags.user:
+            flags = flags.but(user=Placeholder("NAME" if flags.password_file else "NAME:PASSWORD"))
         return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
 
     def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:

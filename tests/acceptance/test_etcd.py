@@ -263,6 +263,7 @@ def test_users(tmp_path: Path):
         for words in (*(["user", *words] for words in users), ["auth", "enable"]):
             assert cluster.etcdctl(*words).returncode == 0
         assert "equal" in cluster.done("verify", "digest")
+        assert "equal" in cluster.done("verify", "digest", "--user", "root:secret-1")
         wrong = cluster.raftctl("verify", "digest", RAFTCTL_PASSWORD="secret-1x")
         assert (wrong.returncode, "--password-file" in wrong.stderr) == (12, True)
         assert "secret-1" not in wrong.stdout + wrong.stderr

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from raftctl.config.durations import parse_duration
-from raftctl.config.environment import SECRETS
+from raftctl.config.environment import without_secrets
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
@@ -156,8 +156,7 @@ def run_words(
 def environment_for(program: str) -> dict[str, str]:
     """Return the environment of a command. raftctl's secrets are passed on only if the program is raftctl itself."""
     is_ours = os.path.basename(program) == "raftctl"  # noqa: PTH119 (a word of a command)
-    hidden = () if is_ours else [f"RAFTCTL_{name}" for name in SECRETS]
-    return {name: value for name, value in os.environ.items() if name not in hidden}
+    return dict(os.environ) if is_ours else without_secrets()
 
 
 def _lines_of(process: subprocess.Popen[bytes], again: Callable[[], bool]) -> Iterator[bytes]:
