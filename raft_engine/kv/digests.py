@@ -10,6 +10,9 @@ digest of the newest mark is computed. A node that catches up over old marks wou
 all keys for each old mark, before it reached the mark that a caller waits for. An older mark waits
 for a request, possibly with its digest half computed. After a while the mark is dropped, and a
 later request is told that it was dropped.
+
+A node that is about to be wiped is rarely asked for its digest. So that mark can be postponed: it waits
+for a request like an older mark, but is then computed instead of dropped.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ class Digest:
         self.is_waiting = True
         """The computation has not started."""
         self.is_asked = False
+        self.is_postponed = False
         self.since = time.monotonic()
         self._steps: Generator[None, None, str] | None = digest_steps(view)
         self._found: str | Exception | None = None
@@ -123,6 +127,7 @@ class Digests:
         self._thread: Thread | None = None
         """The thread, which runs while there is a digest to compute or to drop."""
         self._is_closed = False
+        self._postpones_next = False
         self.on_mark: Callable[[Digest], None] | None = None
         """Called with the digest of each mark, in any thread. It must not block."""
 
@@ -134,6 +139,11 @@ class Digests:
                 self._give_up(digest)
             self._changed.notify_all()
 
+    def postpone_next(self) -> None:
+        """Let the next mark wait for a request before its digest is computed."""
+        with self._changed:
+            self._postpones_next = True
+
     def mark(self, view: View, value: str = "", *, view_s: float = 0.0) -> Digest:
         """Add a mark and return its digest; if there are too many, drop the oldest.
 
@@ -144,6 +154,8 @@ class Digests:
         """
         with self._changed:
             newest = self._marks[view.last_applied.index] = Digest(view, self._damage.count, view_s)
+            newest.is_postponed = self._postpones_next
+            self._postpones_next = False
             if value:
                 newest.value.set_result(value)
                 newest.settle()
@@ -213,18 +225,25 @@ class Digests:
     def _first(self) -> Digest | None:
         """Return the digest to compute next."""
         self._asked = [digest for digest in self._asked if not digest.is_over]
-        newest = next(reversed(self._marks.values()), None)
-        if not self._asked and newest is not None and not newest.is_over:
-            return newest
-        return self._asked[0] if self._asked else None
+        if self._asked:
+            return self._asked[0]
+        newest = self._newest()
+        if newest is None or newest.is_over:
+            return None
+        if newest.is_postponed and time.monotonic() < newest.since + self._unasked_s:
+            return None
+        return newest
+
+    def _newest(self) -> Digest | None:
+        return next(reversed(self._marks.values()), None)
 
     def _forget(self) -> float | None:
         """Drop the marks that were not requested in time. Return the delay until the next mark must
-        be dropped, or None if no mark is waiting.
+        be dropped or computed, or None if no mark is waiting.
         """
         now = time.monotonic()
         unasked = [digest for digest in self._marks.values() if not (digest.is_asked or digest.is_over)]
-        late = [digest for digest in unasked if digest.since + self._unasked_s <= now]
+        late = [digest for digest in unasked if digest.since + self._unasked_s <= now and digest is not self._newest()]
         for digest in late:
             del self._marks[digest.log_id.index]
             self._give_up(digest)

@@ -61,12 +61,13 @@ from raft_engine.kv.commands import Command, Result, WireOperation
 from raft_engine.kv.connections import WHEEL_HINT, damaged_database
 from raft_engine.kv.conversion import CONVERTING_NAME, Converter
 from raft_engine.kv.database import VACUUM_PAGES, Closed, Database, Pinned
-from raft_engine.kv.digests import Digest
+from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
+from raft_engine.kv.reserved_file import ReservedFile
 from raft_engine.kv.salvage import salvage
 from raft_engine.kv.store import MANY_OPERATIONS, REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
@@ -77,7 +78,7 @@ from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.disk_calls import DiskCall
 from raft_engine.storage.files import Files, disk_errors, storage_failed
 from raft_engine.storage.interface import SendsFile
-from raft_engine.types.entry import Entry
+from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.metrics import Alarm
@@ -218,6 +219,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """The lock that a thread holds while it replaces the database file."""
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
         self._held: list[weakref.ref[HeldDatabase]] = []
+        self._reserved_file = ReservedFile()
         self._checked: tuple[LogId, str] | None = None
         """The last entry of the file that was checked last, and its digest if that is known."""
         self._failure: RaftError | None = None
@@ -325,6 +327,9 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
         """End the layer within a batch if necessary, because one batch may delete any number of keys."""
+        if self._reserved_file.is_wanted and entry.kind == EntryKind.BLANK and entry.data == MARK_DATA:
+            self._reserved_file.keep(self._hold_file_at(entry.log_id))
+            return None
         result = super()._apply_other(entry, decoded)
         if len(self._now.layers[0].items) >= self.changes_max:
             self._freeze(entry.log_id)
@@ -419,6 +424,7 @@ class DiskStore(KeyValueStore, SendsFile):
             self._is_closed = True
             self._changed.notify_all()
         self._thread.join()
+        self._reserved_file.release()
         # a closed store must not serve cached reads
         self._now = msgspec.structs.replace(self._now, read=ReadCache())
         self._now.database.close()
@@ -453,14 +459,30 @@ class DiskStore(KeyValueStore, SendsFile):
         if self.damage:
             raise damaged_database(self.damage, self._directory)
         with self._gate:
-            is_in_file = self._after_commit(Database.complete_file)
-            for_digest = self._add_view(self.last_applied, checks_structure=True)
-            view = self._view(self.last_applied)
-            held = HeldDatabase(
-                self._now.database, view, is_in_file, self._files, for_digest, self._digests.mark, self.digest_view
-            )
-            self._held = [*(reference for reference in self._held if reference() is not None), weakref.ref(held)]
+            return self._hold_file_at(self.last_applied)
+
+    def _hold_file_at(self, last_applied: LogId) -> HeldDatabase:
+        self._reserved_file.release()  # its view would prevent the checkpoint
+        is_in_file = self._after_commit(Database.complete_file)
+        for_digest = self._add_view(last_applied, checks_structure=True)
+        view = self._view(last_applied)
+        held = HeldDatabase(
+            self._now.database, view, is_in_file, self._files, for_digest, self._digests.mark, self.digest_view
+        )
+        self._held = [*(reference for reference in self._held if reference() is not None), weakref.ref(held)]
         return held
+
+    def reserve_file_at_next_mark(self) -> None:
+        """Keep the state at the next mark for `take_reserved_file`."""
+        self._reserved_file.is_wanted = True
+
+    def take_reserved_file(self, at_least: LogId) -> HeldDatabase | None:
+        """Return the reserved file for a transfer, if it is verified and includes the entry `at_least`."""
+        return None if self.damage else self._reserved_file.take(self._now.database, at_least)
+
+    def postpone_next_digest(self) -> None:
+        """Wait for a request before the data is read at the next mark."""
+        self._digests.postpone_next()
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
         self._checked = last_log_id, check_database(path, last_log_id, progress, self._cluster_id())
@@ -751,6 +773,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _limit_views(self, database: Database) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""
+        self._reserved_file.expire()
         if not (held_bytes := database.wal.held.size):
             return
         if (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
@@ -761,6 +784,7 @@ class DiskStore(KeyValueStore, SendsFile):
             with database.list_reader.lock:  # a series of lists, as in a deletion, holds frames too
                 database.shrink()
         elif self._held and self._holds_too_much(database):
+            self._reserved_file.release()
             for held in filter(None, [reference() for reference in self._held]):
                 held.let_go()
 

@@ -9,7 +9,7 @@ No file is installed before all of its pages, rows and structure are verified. T
 the pages as they arrive. A page that is old or misplaced has a valid checksum, so the rows and the
 structure need a read in the order of the keys, which is possible only in a complete file. The sender
 has that file, and reads it during the transfer if it is large. Unless the sender is done in time,
-the receiver reads its own copy.
+the receiver reads its own copy. In a rebuild, the sender has read the file before (`reserved_file.py`).
 
 The ordered read ties each key of the index to its row, so `quick_check` is enough, and the slower
 `integrity_check` would add nothing.
@@ -92,7 +92,7 @@ class HeldDatabase:
     def __post_init__(self) -> None:
         self._digest: Digest | None = None
         self._is_waiting = False
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._size = 0
         self._copy: int | None = None
         self._copying: threading.Thread | None = None
@@ -107,6 +107,16 @@ class HeldDatabase:
                     self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
         return self._size
 
+    def begin_digest(self) -> None:
+        """Begin to verify and hash the state, unless that has begun."""
+        with self._lock:
+            if self._digest is None and self.for_digest.is_open:
+                self._digest = self.mark(self.for_digest)
+
+    @property
+    def is_checking(self) -> bool:
+        return self._digest is not None and not self._digest.is_over
+
     @property
     def is_checked(self) -> bool:
         """Whether all rows and the structure of the file are verified."""
@@ -119,7 +129,7 @@ class HeldDatabase:
             count = 1  # the receiver still sees progress
         with self._lock:
             if offset + count >= (CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size):
-                self._begin_digest()
+                self.begin_digest()
             try:
                 if self._copy is not None:
                     return self.files.pread(self._copy, count, offset)
@@ -206,15 +216,11 @@ class HeldDatabase:
                         self._copy, self._size = descriptor, files.size(descriptor)
                         descriptor = -1
                         self.view.close()
-                        self._begin_digest()
+                        self.begin_digest()
             finally:
                 if descriptor >= 0:
                     files.close(descriptor)
                 files.unlink(path)
-
-    def _begin_digest(self) -> None:
-        if self._digest is None and self.for_digest.is_open:
-            self._digest = self.mark(self.for_digest)
 
 
 class ArrivingPages:

@@ -13,7 +13,6 @@ restoring a snapshot give the same digest.
 
 from __future__ import annotations
 
-import hashlib
 import operator
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, suppress
@@ -26,6 +25,7 @@ from msgspec import Meta
 from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, KEYS_TAG, LENGTH, Row, framed
+from raft_engine.kv.hashing import OverlappedHash
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.decoding import decoding
 from raft_engine.types.log_id import LogId
@@ -103,12 +103,11 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def digest_steps(view: View) -> Generator[None, None, str]:
     """Compute the digest, yielding after each block; return it in hexadecimal."""
-    digest = hashlib.sha256()
-    with closing(view):
+    with closing(view), closing(OverlappedHash()) as digest:
         for block in paced(_encode_body(view)):
             digest.update(block)
             yield
-    return digest.hexdigest()
+        return digest.hexdigest()
 
 
 def _encode_body(view: View) -> Iterator[bytes]:

@@ -8,7 +8,7 @@ Source: RFC 9457 for problems.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -291,6 +291,15 @@ class BarrierRequest(Mutation, frozen=True, kw_only=True):
 
     exclude: Annotated[list[Id], Meta(max_length=1024)] = []
     digest: bool = False
+
+
+class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
+    """The part of a node in the rebuild that begins with the next digest. The `source` keeps the state that
+    it has read for a minute, so that it can send that state without a second check. The `target` computes its
+    digest on request, or after 30 s.
+    """
+
+    side: Literal["source", "target"]
 
 
 class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -595,6 +604,12 @@ class DigestReply(msgspec.Struct, frozen=True):
     algorithm: str = "sha256"
     program: str = ""
     parts: dict[str, str] | UnsetType = UNSET
+
+
+class PrepareDigestReply(msgspec.Struct, frozen=True):
+    """`prepared` is false if the state machine is not the key-value store on disk."""
+
+    prepared: bool
 
 
 class LogCheck(msgspec.Struct, frozen=True):

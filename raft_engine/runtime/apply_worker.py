@@ -47,7 +47,6 @@ from raft_engine.storage.interface import (
     LogStorage,
     MayTakeLong,
     NeedsThread,
-    SendsFile,
     SnapshotStorage,
     StateMachine,
 )
@@ -434,11 +433,11 @@ class ApplyWorker:
         return self._snapshots.build_held(applied, membership, chunks)
 
     def hold_file(self) -> tuple[SnapshotMeta, HeldSnapshot]:
-        """Return the state machine's file with the present state, described as a point. Blocks."""
+        """Return the state machine's file, described as a point. Blocks."""
         assert isinstance(self._snapshots, SnapshotFiles), "only these have points"
-        assert isinstance(self._state_machine, SendsFile), "it has a file format"
         with self._gate:
-            applied, membership, held = self._applied, self._membership, self._state_machine.hold_file()
+            membership = self._membership
+            applied, held = self.points.hold_file(self._applied, membership)
         return self._snapshots.new_point(applied, membership, held.size()), held
 
 

@@ -32,7 +32,7 @@ import msgspec
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import ArrivingPages
 from raft_engine.storage.consistency_check import older_than_point
-from raft_engine.storage.interface import DurableStateMachine, SendsFile, SnapshotStorage, StateMachine
+from raft_engine.storage.interface import DurableStateMachine, HeldState, SendsFile, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.log_id import LogId
@@ -75,6 +75,20 @@ class Points:
         assert isinstance(self._snapshots, SnapshotFiles)
         size_bytes = self._state_machine.make_durable()
         return self._snapshots.save_point(applied, membership, max(0, int(size_bytes)))
+
+    def hold_file(self, applied: LogId, membership: StoredMembership) -> tuple[LogId, HeldState]:
+        """Return a file to send, and its last entry. No entry after `applied` may be applied during the call.
+
+        A file that was reserved for a rebuild has an earlier state. That state must have `membership`
+        too, and must not be older than the newest snapshot, because the log may begin there.
+        """
+        machine, newest = self._state_machine, self._snapshots.newest()
+        assert isinstance(machine, SendsFile), "it has a file format"
+        if isinstance(machine, DiskStore) and newest is not None:
+            reserved = machine.take_reserved_file(max(newest.last_log_id, membership.log_id))
+            if reserved is not None:
+                return reserved.view.last_applied, reserved
+        return applied, machine.hold_file()
 
     def receive(self, chunk: SnapshotChunk, progress: Callable[[float], None]) -> tuple[int, bool]:
         """Store a part of a full snapshot or of a point's file. The result is the same as from

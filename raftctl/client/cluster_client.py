@@ -235,6 +235,10 @@ class HttpClusterClient:
     def mark_for_digests(self, *, wait_s: float) -> int:
         return self.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
 
+    def prepare_digest(self, node: int, side: str) -> None:
+        """Tell the `source` or the `target` of a rebuild that the next marker entry begins that rebuild."""
+        self._call(node, "POST", "/v1/digest/prepare", bytes, {"side": side})
+
     def stop_raft(self, node: int) -> models.ActionReply:
         return self._act(node, "/v1/node/stop-raft", {}, None, 0.0)
 

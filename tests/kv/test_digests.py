@@ -186,6 +186,21 @@ def threads():
     return lambda: [each for each in threading.enumerate() if each.name == "kv-digest" and each not in others]
 
 
+def test_a_postponed_mark_waits_for_a_request(digests):
+    digests.postpone_next()
+    with digests._changed:
+        postponed = digests.mark(TwoBlocks(1))
+        assert digests._first() is None
+    assert digests.ask(LogIndex(1)) is postponed
+    assert postponed.value.result(20) == digests.mark(TwoBlocks(2)).value.result(20)
+
+
+def test_a_postponed_mark_is_computed_in_the_end():
+    digests = Digests(KnownDamage(), unasked_s=0.01)
+    digests.postpone_next()
+    assert digests.mark(TwoBlocks(1)).value.result(20)
+
+
 def wait_for_the_end_of(found: list[threading.Thread]) -> None:
     for thread in found:
         thread.join(60)

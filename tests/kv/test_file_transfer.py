@@ -12,12 +12,14 @@ import pytest
 
 from raft_engine.common.pacer import Demand
 from raft_engine.errors import Damaged, StorageError, StorageFailed
-from raft_engine.kv import disk_store, file_transfer
+from raft_engine.kv import disk_store, file_transfer, reserved_file
 from raft_engine.kv.commands import BadCommand, Put
 from raft_engine.kv.database import Pinned
+from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import ArrivingPages, check_database
 from raft_engine.storage.files import Files
+from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import LogId
 from tests.kv.database_files import execute
 from tests.kv.entries import Log, digest
@@ -373,3 +375,61 @@ def test_a_file_that_the_sender_has_checked_must_have_the_right_entry_and_gets_i
     log.store.restore_file(path, last)
     log.put(b"later")
     assert log.store.digest_at(last.index).value.result() == expected
+
+
+# --- a file that is reserved for a rebuild --------------------------------------------------------
+
+
+def reserve(log: Log) -> LogId:
+    """Reserve the file at a new mark, and return that entry when the file has been read."""
+    log.store.reserve_file_at_next_mark()
+    log.append(MARK_DATA, EntryKind.BLANK)
+    log.store.digest_at(log.store.last_applied.index).value.exception()
+    return log.store.last_applied
+
+
+def test_a_reserved_file_has_the_verified_state_at_its_mark_and_is_taken_once(stores, tmp_path):
+    log = stores("sm")
+    reserve(log)
+    fill(log, b"a")
+    expected, mark = digest(log.store), reserve(log)
+    fill(log, b"b")
+    log.append(MARK_DATA, EntryKind.BLANK)
+    assert log.store.take_reserved_file(log.store.last_applied) is None
+    with closing(log.store.take_reserved_file(mark)) as held:
+        assert check_database(saved(held, held.size(), tmp_path / "sent"), mark, print) == expected
+        assert held.is_checked
+        assert log.store.take_reserved_file(mark) is None
+    assert log.store.digest_at(mark.index).value.result() == expected
+
+
+def test_a_reserved_file_is_not_sent_after_damage_was_found(stores, tmp_path):
+    log = stores("sm")
+    fill(log, b"a")
+    mark = reserve(log)
+    log.store.known_damage.record_error(Damaged("a page is altered", path="it"))
+    assert log.store.take_reserved_file(mark) is None
+
+
+def test_a_reserved_file_is_not_sent_after_the_database_was_replaced(stores, sent):
+    log = stores("sm")
+    mark = reserve(log)
+    log.store.restore_file(*sent[:2])
+    assert log.store.take_reserved_file(mark) is None
+
+
+@pytest.mark.parametrize(("module", "limit"), [(reserved_file, "UNUSED_S"), (disk_store, "HELD_BACK_BYTES_MAX")])
+def test_an_unused_reservation_ends_at_a_limit(stores, monkeypatch, module, limit):
+    log = stores("sm")
+    mark = reserve(log)
+    monkeypatch.setattr(module, limit, 0)
+    fill(log, b"a")
+    assert (log.store.view_count, log.store.take_reserved_file(mark)) == (0, None)
+
+
+def test_a_reservation_does_not_force_another_transfer_to_copy_the_file(stores):
+    log = stores("sm")
+    reserve(log)
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        assert held.is_in_file.result()

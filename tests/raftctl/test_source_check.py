@@ -7,8 +7,8 @@ import pytest
 
 from raftctl.cluster.models import DigestReply
 from raftctl.runbook.past_runs import PAST_RUNS_KEY
-from raftctl.runbook.steps.source_check import source_agrees
-from tests.raftctl.fake_cluster import problem
+from raftctl.runbook.steps.source_check import PREPARED_FROM_BYTES, source_agrees
+from tests.raftctl.fake_cluster import log_id, problem
 from tests.raftctl.rejoin_cluster import BROKEN, LINE, RejoinCluster, assert_as_before, assert_rebuilt
 
 CLUSTER = RejoinCluster
@@ -102,3 +102,21 @@ def test_a_new_leader_that_has_not_agreed_is_compared(cluster, raftctl):
     cluster.answers("/v1/node/stop-raft", elect)
     raftctl(LINE, code=8)
     assert cluster.wipes == 0
+
+
+@pytest.mark.parametrize(
+    ("prepare", "sides"),
+    [
+        (lambda _c: None, {1: "source", 3: "target"}),
+        (lambda c: c.nodes[1].update(purged=None), {3: "target"}),
+        (lambda c: c.nodes[3].update(alarms=[DAMAGE]), {1: "source"}),
+        (lambda c: c.lose(3), {}),
+    ],
+)
+def test_nodes_with_much_data_are_prepared_and_may_refuse_that(cluster, raftctl, prepare, sides):
+    cluster.nodes[1].update(kv={"keys": 1, "bytes": PREPARED_FROM_BYTES}, purged=log_id(50), snapshot=log_id(50))
+    prepare(cluster)
+    diverge(cluster, 1)
+    assert raftctl(f"{LINE} -o json", code=5).error["rule_ids"] == ["source-agrees"]
+    assert {node: body["side"] for _, node, path, body in cluster.mutations if path == "/v1/digest/prepare"} == sides
+    assert cluster.levers()[-1] == "/v1/barrier"

@@ -56,7 +56,7 @@ async def test_the_receiver_reads_the_file_again_unless_its_pages_and_the_sender
     behind, monkeypatch, damage
 ):
     def read_after_the_check(held, offset, count):
-        held._begin_digest()
+        held.begin_digest()
         held._digest.value.exception()
         data = read(held, offset, count)
         return data[:-1] + bytes([data[-1] ^ 1]) if damage == "a flipped bit on the way" else data

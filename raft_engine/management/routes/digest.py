@@ -13,6 +13,7 @@ from msgspec import UNSET
 
 from raft_engine.common.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import barrier_reply
@@ -90,6 +91,25 @@ async def digest(call: Call) -> Reply:
         store.report_as_mark(asked)  # an idle cluster gets no mark, and its nodes must learn of a difference too
     reply = schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
     return json_reply(reply)
+
+
+@routes.add(
+    "POST /v1/digest/prepare",
+    Role.OPERATE,
+    "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node a read of its data.",
+    replies={200: schema.PrepareDigestReply},
+    codes=("precondition_failed",),
+)
+async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply:
+    call.context.check_expectation(body.expect)
+    store = call.context.node.store
+    if not isinstance(store, DiskStore):
+        return json_reply(schema.PrepareDigestReply(prepared=False))
+    if body.side == "source":
+        store.reserve_file_at_next_mark()
+    else:
+        store.postpone_next_digest()
+    return json_reply(schema.PrepareDigestReply(prepared=True))
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

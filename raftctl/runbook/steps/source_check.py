@@ -13,6 +13,7 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -40,6 +41,8 @@ SOURCE_AGREES: Final = Finding(
     overridable=True,
 )
 """The rule as a plan shows it. A plan compares nothing, because any time may pass at its prompt."""
+PREPARED_FROM_BYTES: Final = 4 * 1024 * 1024
+"""A node reads less data than this so quickly that preparing the node would save no time."""
 _HINT: Final = Advice(
     "to see which nodes agree",
     Command("verify digest"),
@@ -96,11 +99,33 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
     if len(intact) < 2 or not observed.quorum.reached:
         return source_agrees(0, {})
     source = leader_of(observed).node_id
+    for node, side in _sides_to_prepare(observed, intact, target).items():
+        with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
+            run.session.engine.prepare_digest(node, side)
     return source_agrees(source, _digests(run, observed, source, sorted({*intact} - {source}), target))
 
 
+def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
+    """Return the nodes that can save a read of their data, each with its part in the rebuild.
+
+    The leader can send the very state that it reads for this comparison, unless the members change in between.
+    The target need not read its data while the other voters may form a majority.
+    """
+    leader, voters = leader_of(observed), observed.membership.voters
+    if observed.is_etcd or (leader.data_bytes or 0) < PREPARED_FROM_BYTES or leader.node_id == target:
+        return {}
+    sides = {}
+    status = observed.status(target)
+    keeps_members = target in voters and not (status is not None and observed.is_new_incarnation(status))
+    if keeps_members and leader.purged is not None:
+        sides[leader.node_id] = "source"
+    if target in intact and len(intact) - 1 >= majority(len(voters)):
+        sides[target] = "target"
+    return sides
+
+
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
-    """Return digests at a new entry. All nodes compute at once, but no node is awaited once a majority agrees.
+    """Return digests at a new entry. The nodes compute at once, and no node is awaited once a majority agrees.
 
     Without a marker, one call must ask all nodes. The target is then left out, so that it cannot block its own repair.
     """
