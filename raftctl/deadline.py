@@ -114,34 +114,41 @@ class TimeoutMeaning(NamedTuple):
 
     seconds: float | None = TIMEOUT_S
     what: str = _IN_ALL
+    is_extended: bool = False
+
+    @property
+    def _default(self) -> str:
+        shown = _shown(self.seconds or 0.0)
+        return f"{shown}, extended by visible progress" if self.is_extended else shown
 
     @property
     def help(self) -> str:
         """The description of `--timeout` in the command's `--help`."""
         if self.seconds is None:
             return "Has no effect here."
-        return f"{self.what} (default {_shown(self.seconds)}; with 0, try once)."
+        return f"{self.what} (default {self._default}; with 0, try once)."
 
     @property
     def difference(self) -> str:
         """How the option differs from its common description, or an empty string."""
         if self.seconds is None or self == TimeoutMeaning():
             return ""
-        default = f"Default: {_shown(self.seconds)}."
+        default = f"Default: {self._default}."
         return default if self.what == _IN_ALL else f"{self.what}. {default}"
 
 
-def timeout_means(seconds: float | None, what: str = _IN_ALL) -> Callable[[F], F]:
+def timeout_means(seconds: float | None, what: str = _IN_ALL, *, is_extended: bool = False) -> Callable[[F], F]:
     """Decorate the function of a command for which `--timeout` is not simply a limit of
     `TIMEOUT_S`.
 
     Args:
         seconds: The default limit, or None if the command sends no request or runs until it is stopped.
         what: What the limit applies to.
+        is_extended: The default limit begins anew whenever the work gets closer to its end.
     """
 
     def declare(function: F) -> F:
-        function.__dict__[_NAME] = TimeoutMeaning(seconds, what)
+        function.__dict__[_NAME] = TimeoutMeaning(seconds, what, is_extended)
         return function
 
     return declare

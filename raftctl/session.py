@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, cast
@@ -104,6 +105,11 @@ class Session:
     def timeout_s(self) -> float:
         """The value of `--timeout`, or the default of the command."""
         return self.settings.timeout_s(self.timeout_meaning.seconds or 0.0)
+
+    @property
+    def has_timeout(self) -> bool:
+        """Whether `--timeout`, its variable or the context sets a time limit."""
+        return self.settings.timeout_s(math.inf) < math.inf
 
     @functools.cached_property
     def deadline(self) -> Deadline:

@@ -69,6 +69,24 @@ def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder |
     return [*rules, _SPACE_LATER, no_lock(observed, 0, lock_holder)]
 
 
+def comparable(observed: Observation, target: int) -> list[Finding]:
+    """Return a warning if the comparison at the end of a rebuild may prove nothing, as during an upgrade.
+
+    The rebuild itself is as safe as ever, and a damaged node cannot wait for the upgrade to end.
+    """
+    status = observed.status(target)
+    if status is None or observed.leader is None:
+        return []
+    sources = observed.up_without(target) if observed.leads(target) else [observed.leader.node_id]
+    others = [one.node_id for one in observed.statuses if one.node_id in sources and one.runs_other_program_than(status)]
+    if not others:
+        return []
+    measured = (
+        f"{node_list(others, 'runs', 'run')} a different version than node {target}, so the rebuilt data may stay unverified"
+    )
+    return [warning("comparable", measured, "finish the upgrade first")]
+
+
 def _identity(observed: Observation, target: int) -> Finding:
     status = observed.status(target)
     report = observed.report(target)

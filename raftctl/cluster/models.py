@@ -339,6 +339,13 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """Whether the node's snapshot is only a checkpoint of its database. Release 0.3 has one, but does not say so."""
         return self.snapshot_is_point or self.version.startswith("0.3.")
 
+    def runs_other_program_than(self, other: NodeStatus) -> bool:
+        """Return whether two nodes of an application may have different digests for the same state."""
+        if self.application and other.application:
+            return self.application != other.application
+        # Release 0.4 does not report its application, and hashes the application's state in another way.
+        return bool(self.application or other.application) and self.is_before(5) != other.is_before(5)
+
     def sends_file_to(self, target: NodeStatus) -> bool:
         """Return whether this leader would send its database file to a node, and not a full snapshot."""
         if not self.has_checkpoint:

@@ -75,7 +75,13 @@ def restore(
         )
     if len(members) > 1:
         session.override_flags(yes=True, override=())  # the confirmed plan has already named these steps
-        params = GrowParams(cluster_id=plan.cluster_id, first=plan.first, members=members, timeout_s=session.timeout_s)
+        params = GrowParams(
+            cluster_id=plan.cluster_id,
+            first=plan.first,
+            members=members,
+            timeout_s=session.timeout_s,
+            has_timeout=session.has_timeout,
+        )
         start(session, FinishRecovery(params))
         return
     session.pin_context(observed)

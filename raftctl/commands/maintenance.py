@@ -93,7 +93,7 @@ def rolling_restart(
         start(session, kind(RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)))
 
 
-@timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up")
+@timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up", is_extended=True)
 def replace_node(
     session: Session,
     old: NodeArgument,
@@ -108,4 +108,5 @@ def replace_node(
         return
     with reporting(session):
         node, address = ask_member(session, new)
-    start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=session.timeout_s)))
+    params = ReplaceParams(old=old, new=node, address=address, timeout_s=session.timeout_s, has_timeout=session.has_timeout)
+    start(session, ReplaceNode(params))

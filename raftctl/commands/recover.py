@@ -58,7 +58,7 @@ def _reasons(given: list[str]) -> dict[int, str]:
     return reasons
 
 
-@timeout_means(_CATCH_UP_S, "How long to wait for the new nodes to catch up")
+@timeout_means(_CATCH_UP_S, "How long to wait for the new nodes to catch up", is_extended=True)
 def finish(
     session: Session,
     plan_file: Annotated[str, argument("PLAN", "Plan file from `raftctl recover plan`.")],
@@ -84,7 +84,11 @@ def finish(
             "start an empty node for each lost one, and pass it with --add URL",
         )
     params = GrowParams(
-        cluster_id=recovery.new_cluster_id, first=recovery.chosen, members=members, timeout_s=session.timeout_s
+        cluster_id=recovery.new_cluster_id,
+        first=recovery.chosen,
+        members=members,
+        timeout_s=session.timeout_s,
+        has_timeout=session.has_timeout,
     )
     urls = [address.management for address in members.values() if address.management]
     by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}

@@ -22,10 +22,10 @@ from raftctl.session import Session
 from raftctl.text import are
 
 _TIMEOUT_S: Final = 900.0
-"""The time limit for the catch-up, which is enough for a few gigabytes over a slow link."""
+"""How long a catch-up may go on without getting closer to its end, and how long a person may take for a manual step."""
 
 
-@timeout_means(_TIMEOUT_S, "How long to wait for the node to catch up")
+@timeout_means(_TIMEOUT_S, "How long to wait for the node to catch up", is_extended=True)
 def rejoin_node(
     session: Session,
     node: NodeArgument,
@@ -59,7 +59,14 @@ def rejoin_node(
             return
         _check_known(session.observe(), node)
         name = driver_name(session, node, driver)
-        params = RejoinParams(node=node, driver=name, timeout_s=session.timeout_s, blank=blank, discards=discards)
+        params = RejoinParams(
+            node=node,
+            driver=name,
+            timeout_s=session.timeout_s,
+            has_timeout=session.has_timeout,
+            blank=blank,
+            discards=discards,
+        )
         rejoin(session, params, driver or process_driver(session, node))
 
 

@@ -110,7 +110,7 @@ _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, E
 """These exit codes say that nothing was changed."""
 _GUARD_EVERY_S: Final = 1.0
 """How often the rules are checked while a step waits for a person."""
-_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where", "discards"})
+_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "has_timeout", "backup", "where", "discards"})
 """Parameters that say how a run is done, not what it is for."""
 
 

@@ -175,7 +175,8 @@ def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation
     The command must have the run's parameters, and must keep the run's finished steps.
     """
     progress, begun = file.progress, runbook_of(file.began)  # a runbook adds the parameters that older journals lack
-    ours, theirs = (msgspec.json.decode(msgspec.json.encode(one.params)) | {"timeout_s": None} for one in (runbook, begun))
+    any_limit = {"timeout_s": None, "has_timeout": None}
+    ours, theirs = (msgspec.json.decode(msgspec.json.encode(one.params)) | any_limit for one in (runbook, begun))
     if not progress.begun or ours != theirs:
         return False
     kept = runbook.inherit(session, observed, file.progress)

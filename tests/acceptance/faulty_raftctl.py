@@ -96,7 +96,7 @@ def plant(directory, log, place, fault, pid_file, *, wait_s=WAIT_S):
     """Prepare this process. `pid_file` names the process of the node whose machine goes off."""
     os.chdir(directory)
     _install(Fault(log, place, fault, pid_file))
-    command.SEEN_S = catch_up.STALL_S = rejoin_blank.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = wait_s
+    command.SEEN_S = catch_up.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = wait_s
 
 
 def _install(fault):

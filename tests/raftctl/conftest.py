@@ -20,7 +20,7 @@ from raftctl.client import parallel, progress
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook import lock
-from raftctl.runbook.builtin import rejoin_blank, replace_node
+from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.steps import catch_up, digest_proof
 from tests.raftctl.declared import ROOT
 from tests.raftctl.fake_cluster import FakeCluster, url
@@ -74,7 +74,7 @@ def _interruptible():
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Time that passes only while raftctl sleeps, so that no test waits."""
     mine = Clock()
-    for module in (deadline, progress, lock, catch_up, digest_proof, rejoin_blank, replace_node):
+    for module in (deadline, progress, lock, catch_up, digest_proof, replace_node):
         monkeypatch.setattr(module, "time", mine)
     return mine
 

@@ -350,7 +350,33 @@ def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
     for node, digest in ((1, "ab"), (3, "cd")):
         reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
         cluster.answers_later("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
-    assert mentions(raftctl(LINE, code=9).err, "node 1", "different program")
+    done = raftctl(f"{LINE} -o json")
+    assert (done.data["proof"]["equal"], done.data["proof"]["comparable"], len(done.document["warnings"])) == (
+        False,
+        False,
+        1,
+    )
+    assert "raftctl verify digest" in raftctl(f"runs resume {done.data['run']}").out
+    assert WELL == cluster.state_of(3)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize(
+    ("leader", "target", "warns"),
+    [
+        ({"application": "a"}, {"application": "b"}, True),
+        ({"version": "0.4.0"}, {"application": "b"}, True),
+        ({"application": "a"}, {"version": "0.4.0"}, True),
+        ({"application": "a"}, {"application": "a", "version": "0.6.0"}, False),
+        ({"version": "0.4.0"}, {}, False),
+    ],
+)
+def test_the_plan_warns_of_a_comparison_that_may_not_work(cluster, raftctl, leader, target, warns, is_lost):
+    cluster.nodes[1] |= {"version": "0.5.0"} | leader
+    cluster.nodes[3] |= {"version": "0.5.0"} | target
+    if is_lost:
+        cluster.lose(3)
+    assert ('"comparable"' in raftctl(f"{LINE} --dry-run -o json").out) == warns
 
 
 # -- the directory is lost -------------------------------------------------------------------------
@@ -651,6 +677,32 @@ def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(cluster: Rej
     raftctl(f"{line} -o json")
     assert WELL == cluster.state_of(3)
     assert clock.now > 1000 + 2 * catch_up.STALL_S
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("line", "failure"), [(LINE, 8), (BLANK, 9)])
+@pytest.mark.parametrize(
+    ("option", "starts_over", "fails"), [("", False, False), ("--timeout 15m", False, True), ("", True, True)]
+)
+def test_only_an_explicit_timeout_ends_a_transfer_that_gets_further(
+    cluster, raftctl, clock, line, failure, option, starts_over, fails
+):
+    if line == BLANK:
+        cluster.lose(3)
+    cluster.restores_for[3] = looks = 300
+    moves = cluster._time_goes_by
+
+    def takes_half_an_hour() -> None:
+        if cluster.restores:  # the rollback has ended the transfer
+            cluster.restores_for[3] = 0
+        left = cluster.restores_for[3]
+        moves()
+        if cluster.restores_for[3] < left:
+            clock.now += 6.0
+            cluster.nodes[3]["restoring"]["restored_bytes"] = (looks - left) % (11 if starts_over else looks)
+
+    cluster._time_goes_by = takes_half_an_hour
+    raftctl(f"{line} {option} -o json", code=failure if fails else 0)
 
 
 @pytest.mark.parametrize(

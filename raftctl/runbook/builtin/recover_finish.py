@@ -27,7 +27,7 @@ from raftctl.output.render import Part
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
+from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner
 from raftctl.runbook.steps.node_outage import preflight
@@ -42,12 +42,14 @@ class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
         first: The node that holds the state.
         members: The nodes that become voters, in addition to the present voters.
         timeout_s: The time limit for each catch-up.
+        has_timeout: Whether the operator chose `timeout_s`.
     """
 
     cluster_id: str
     first: int
     members: dict[int, Address]
     timeout_s: float
+    has_timeout: bool = True
 
 
 class GrowState(State, kw_only=True):
@@ -188,7 +190,7 @@ class FinishRecovery(Runbook):
     def _catch_up(self, run: Run) -> str:
         begun = time.monotonic()
         for node in self.others:
-            why_not = wait_for_learner(run, node, self.params.timeout_s)
+            why_not = wait_for_learner(run, node, self.params)
             if why_not:
                 raise CtlError("needs_attention", why_not)
         seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
@@ -232,8 +234,9 @@ class FinishRecovery(Runbook):
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         proofs = [*data["proofs"].values()]
         proved = [f"  proof:     {one['algorithm']} {one['digest']} on {len(proofs) + 1} nodes" for one in proofs[:1]]
+        unproved: list[Part] = [no_proof(one) for one in proofs if not one.get("equal", True)]
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
-            *(proved if all(one.get("equal", True) for one in proofs) else [NO_PROOF]),
+            *(unproved[:1] or proved),
             Labelled("  next:      ", Advice("take a backup", Command("backup save", Placeholder("DIR/")))),
         ]

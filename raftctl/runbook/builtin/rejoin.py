@@ -30,7 +30,7 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, Verdict
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
-from raftctl.checks.rejoin_rules import quorum_stays, rejoin_rules, wipe_rules
+from raftctl.checks.rejoin_rules import comparable, quorum_stays, rejoin_rules, wipe_rules
 from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -43,7 +43,7 @@ from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
-from raftctl.runbook.steps.digest_proof import NO_PROOF, prove_equal
+from raftctl.runbook.steps.digest_proof import no_proof, prove_equal
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     allow_revert,
@@ -70,11 +70,13 @@ class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
         blank: Whether the data directory is lost.
         discards: Whether the node's old data is deleted before the new data arrives.
         timeout_s: The time limit for the catch-up, and for a person to follow the manual driver.
+        has_timeout: Whether the operator chose `timeout_s`.
     """
 
     node: int
     driver: str
     timeout_s: float
+    has_timeout: bool = True
     blank: bool = False
     discards: bool = False
 
@@ -220,7 +222,7 @@ class Rejoin(Rebuild):
         procedure += f"; the earlier run does not count, because {self.doubt}" if self.doubt else ""
         return Plan(
             what=f"rejoin node {node} of cluster {observed.cluster}",
-            findings=[*findings, SOURCE_AGREES],
+            findings=[*findings, SOURCE_AGREES, *comparable(observed, node)],
             tier=Tier.SEVERE,
             steps=[
                 *first,
@@ -498,7 +500,7 @@ class Rejoin(Rebuild):
     def _catch_up(self, run: Run) -> str:
         state = self.state
         self._discard(run)
-        state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params.timeout_s)
+        state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params)
         state.recovered = f"node {self._target} has already received new data (beyond {self._barrier})"
         return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
 
@@ -557,7 +559,7 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     """Return the proof as text, for both kinds of rejoin."""
     proof, catch_up = data["proof"], data["catch_up"]
     if not proof.get("equal", True):
-        return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", NO_PROOF]
+        return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", no_proof(proof)]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
     other = proof.get("compared_with") or proof["leader"]
     whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")

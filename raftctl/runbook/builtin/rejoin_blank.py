@@ -14,7 +14,7 @@ Source: docs/rejoin.md; docs/internals/design.md.
 
 from __future__ import annotations
 
-import time
+import math
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
@@ -28,7 +28,7 @@ from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.recovery_advice import has_lost_vote, must_retire
-from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
+from raftctl.checks.rejoin_rules import blank_rules, comparable, quorum_stays
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Role
@@ -40,7 +40,7 @@ from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, 
 from raftctl.runbook.drivers.interface import status_if_up
 from raftctl.runbook.framework import Plan, Run, Step
 from raftctl.runbook.state import Facts, facts_of, state_of
-from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
+from raftctl.runbook.steps.catch_up import LAG_SMALL, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
 from raftctl.runbook.steps.leadership import disarm, grant_revert, leader_without
 from raftctl.runbook.steps.node_outage import preflight, why_gone
@@ -108,7 +108,7 @@ class RejoinBlank(Rebuild):
         )
         return Plan(
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
-            findings=[*rules, SOURCE_AGREES],
+            findings=[*rules, SOURCE_AGREES, *comparable(observed, node)],
             tier=Tier.SEVERE,
             steps=[
                 *first,
@@ -262,22 +262,21 @@ class RejoinBlank(Rebuild):
     # -- catch-up ----------------------------------------------------------------------------------
 
     def _replace(self, run: Run) -> str:
-        again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
-        watch = Watch()
+        again = run.poll(math.inf, every_s=_POLL_EVERY_S)
+        watch = Watch(self.params)
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(status_if_up(run.client, self._target))
                 watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
-                is_still = watch.still_s > STALL_S
-                if is_still or not again():
-                    why = "no progress" if is_still else "timeout"
+                if why := watch.why_give_up():
                     message = f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})"
                     raise CtlError("needs_attention", message)
+                again()
             bar.finish()
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
-        seconds = round(time.monotonic() - watch.begun, 3)
+        seconds = round(watch.waited_s, 3)
         self.state.catch_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
         role = "votes again" if observed.role(self._target) == Role.VOTER else "has caught up, and was demoted meanwhile"
         return f"node {self._target} {role}, after {human_seconds(seconds)}"

@@ -39,7 +39,7 @@ from raftctl.runbook.builtin.rejoin import rollback_note
 from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import NO_PROOF, Proof, prove_equal
+from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
 from raftctl.runbook.steps.node_outage import preflight
@@ -49,12 +49,13 @@ from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a replacement. `timeout_s` is the time limit for the catch-up."""
+    """The parameters of a replacement. `timeout_s` and `has_timeout` are the `Limit` of the catch-up."""
 
     old: int
     new: int
     address: Address
     timeout_s: float
+    has_timeout: bool = True
 
 
 class ReplaceState(State, kw_only=True):
@@ -175,7 +176,7 @@ class ReplaceNode(Runbook):
     def _catch_up(self, run: Run) -> str:
         new = self.params.new
         begun = time.monotonic()
-        why_not = wait_for_learner(run, new, self.params.timeout_s)
+        why_not = wait_for_learner(run, new, self.params)
         if why_not:
             hint = f"check that node {new} runs with an empty data directory, and is reachable at {self.params.address.raft}"
             raise CtlError("not_observed", why_not, hint=hint)
@@ -236,7 +237,7 @@ class ReplaceNode(Runbook):
         votes = f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}"
         left = f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them"
         if not proof.get("equal", True):
-            return [f"{votes}.", NO_PROOF, left]
+            return [f"{votes}.", no_proof(proof), left]
         return [
             f"{votes}, and its data equals the leader's.",
             f"  proof:     {proof['algorithm']} {proof['digest']}",

@@ -5,8 +5,9 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
+import math
 import time
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -38,12 +39,32 @@ class CatchUp(msgspec.Struct, frozen=True):
     rearmed: int
 
 
-class Watch:
-    """The progress so far."""
+class Limit(Protocol):
+    """The time limit of a catch-up, as the parameters of a run have it."""
 
-    def __init__(self) -> None:
+    @property
+    def timeout_s(self) -> float:
+        """The value of `--timeout`, or the command's default."""
+
+    @property
+    def has_timeout(self) -> bool:
+        """Whether the operator chose `timeout_s`."""
+
+
+class Watch:
+    """The progress so far, and when to give up.
+
+    The operator's `--timeout` counts from the start. The default counts from the moment at which the node last got
+    further than ever before. So the default ends no transfer that is merely slow. It does end one that starts over
+    again and again, and the wait for a node that writers outrun.
+    """
+
+    def __init__(self, limit: Limit) -> None:
+        self._limit = limit
         self.begun = time.monotonic()
         self.moved_at = self.begun
+        self._gained_at = self.begun
+        self._furthest: dict[str, float] = {}
         self.progress: tuple[int, ...] = ()
         self.snapshot_bytes = 0
         self.rearmed = 0
@@ -56,6 +77,10 @@ class Watch:
         if progress != self.progress:
             self.progress = progress
             self.moved_at = time.monotonic()
+        for phase, position in _positions(observed, node).items():
+            if position > self._furthest.get(phase, -math.inf):
+                self._furthest[phase] = position
+                self._gained_at = time.monotonic()
 
     def result(self, replication: Replication | None, until: LogId) -> CatchUp:
         lag = replication.lag if replication is not None else 0
@@ -66,8 +91,39 @@ class Watch:
     def still_s(self) -> float:
         return time.monotonic() - self.moved_at
 
+    @property
+    def waited_s(self) -> float:
+        return time.monotonic() - self.begun
 
-def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeout_s: float) -> CatchUp:
+    def why_give_up(self) -> str:
+        """Return why to wait no longer, or an empty string."""
+        limit_s = self._limit.timeout_s
+        if self.still_s >= STALL_S:
+            return f"no progress for {human_seconds(self.still_s)}"
+        if self._limit.has_timeout and self.waited_s >= limit_s:
+            return f"not done after {human_seconds(self.waited_s)}, and --timeout allows {human_seconds(limit_s)}"
+        if time.monotonic() - self._gained_at >= limit_s:
+            return f"it receives data, but has come no closer to the leader for {human_seconds(limit_s)}"
+        return ""
+
+
+def _positions(observed: Observation, node: int) -> dict[str, float]:
+    """Return how far a node is in each phase of a catch-up that it has begun. A higher number is closer to the end."""
+    found: dict[str, float] = {}
+    replication = observed.replication(node)
+    if replication is not None and replication.snapshot_size_bytes:
+        found["sent"] = replication.snapshot_sent_bytes / replication.snapshot_size_bytes
+    status = observed.status(node)
+    if status is None:
+        return found
+    if status.restoring is not None and status.restoring.size_bytes:
+        found["installed"] = status.restoring.restored_bytes / status.restoring.size_bytes
+    if index_of(status.applied) and observed.leader is not None:
+        found["applied"] = index_of(status.applied) - index_of(observed.leader.last_log)
+    return found
+
+
+def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit: Limit) -> CatchUp:
     """Return when the node has recovered, and holds `until` and the entries after it.
 
     A new leader fences the node, because the permission belonged to the previous leader. The permission is
@@ -76,8 +132,8 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     Raises:
         CtlError: `needs_attention` if the node failed, is stuck, or did not finish in time.
     """
-    watch = Watch()
-    again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
+    watch = Watch(limit)
+    again = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
             _check_incarnation(observed, target, incarnation)
@@ -86,23 +142,23 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
                 _allow_again(run, observed, target, watch)
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)
-            _check_time(watch, observed, target, timeout_s)
+            _check_time(watch, observed, target, limit.timeout_s)
             again()
         bar.finish()
         return watch.result(observed.replication(target), until)
 
 
-def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
+def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
     """Wait until a learner has caught up. Return an empty string, or why the learner did not catch up in time."""
-    again, watch = run.poll(timeout_s, every_s=_POLL_EVERY_S), Watch()
+    watch = Watch(limit)
+    again = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while not (observed := run.client.observe(full_timeout_for=[node])).has_caught_up(node, LAG_SMALL):
             watch.note(observed, node)
             show_catch_up(bar, observed, node)
-            is_still = watch.still_s > STALL_S
-            if is_still or not again():
-                why = "no progress" if is_still else f"not done after {human_seconds(timeout_s)}"
+            if why := watch.why_give_up():
                 return f"node {node} has not caught up: {why} ({progress_text(observed, node)})"
+            again()
         bar.finish()
     return ""
 
@@ -151,18 +207,12 @@ def progress_text(observed: Observation, target: int) -> str:
 
 
 def _check_time(watch: Watch, observed: Observation, target: int, timeout_s: float) -> None:
-    waited_s = time.monotonic() - watch.begun
-    if watch.still_s < STALL_S and waited_s < timeout_s:
+    if not (why := watch.why_give_up()):
         return
-    why = (
-        f"no progress for {human_seconds(watch.still_s)}"
-        if watch.still_s >= STALL_S
-        else f"not done after {human_seconds(waited_s)}, and --timeout allows {human_seconds(timeout_s)}"
-    )
     measured = {
         "stalled_s": round(watch.still_s, 1),
         "stall_limit_s": STALL_S,
-        "waited_s": round(waited_s, 1),
+        "waited_s": round(watch.waited_s, 1),
         "limit_s": timeout_s,
     }
     raise CtlError(

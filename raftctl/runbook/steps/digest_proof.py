@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import math
 import time
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 import msgspec
 
@@ -39,8 +40,8 @@ class Proof(msgspec.Struct, frozen=True):
     """Two state machines had this digest at this applied index. `compared_with` is the leader, or
     another voter if the node itself leads.
 
-    If `equal` is false, nothing is proved and only `compared_with` had this digest: the bytes of an
-    application's own snapshots differed, which they may do for equal states.
+    If `equal` is false, nothing is proved and only `compared_with` had this digest. Equal states may have different
+    digests if the nodes run different programs (`comparable` is false), or if an application encodes its own snapshots.
     """
 
     index: int
@@ -49,15 +50,22 @@ class Proof(msgspec.Struct, frozen=True):
     leader: int
     compared_with: int | None = None
     equal: bool = True
+    comparable: bool = True
 
     def __str__(self) -> str:
+        if not self.comparable:
+            return f"not proved: node {self.compared_with} runs a different version"
         if not self.equal:
             return f"not proved: the snapshots differ at entry {self.index}"
         return f"equal at entry {self.index}: {self.algorithm} {self.digest[:16]}…"
 
 
-NO_PROOF: Final = Labelled("  proof:     ", Advice(f"none, because the snapshots differ; {ENCODING_CAUSE}", SUPPLY_DIGEST))
-"""What a receipt shows in place of a proof that is not `equal`."""
+def no_proof(proof: Mapping[str, Any]) -> Labelled:
+    """Return what a receipt shows in place of a proof that is not `equal`."""
+    if proof.get("comparable", True):
+        return Labelled("  proof:     ", Advice(f"none, because the snapshots differ; {ENCODING_CAUSE}", SUPPLY_DIGEST))
+    why = f"none, because node {proof['compared_with']} runs a different version"
+    return Labelled("  proof:     ", Advice(why, "once all nodes run the same version", Command("verify digest")))
 
 
 def prove_equal(run: Run, target: int) -> Proof:
@@ -74,6 +82,8 @@ def prove_equal(run: Run, target: int) -> Proof:
     for attempt in range(MARKS_MAX + 1):
         proof = _compare(run, target) if attempt or run.inherited_steps else _compare_installed(run, target)
         if proof is not None:
+            if not proof.comparable:
+                run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
             return proof
         if attempt:
             again()
@@ -135,8 +145,7 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     if hashes_own_snapshot(ours.program) or hashes_own_snapshot(theirs.program):
         return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=ours.digest == theirs.digest)
     if ours.digest != theirs.digest and not ours.is_comparable(theirs):
-        message = f"node {target} has caught up, but its data cannot be compared, as node {other} runs a different program"
-        raise CtlError("needs_attention", message, hint="resume the run once both run the same version of the application")
+        return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=False, comparable=False)
     if ours.digest != theirs.digest:
         message = (
             f"at entry {ours.index} node {target} has the digest {theirs.digest[:16]}…, "
