@@ -76,6 +76,7 @@ class Http:
         self._stamps: object = None
         """The stamps of the certificate files in use, by which a replaced file is detected."""
         self._transport = Transport(direct=self.tls.direct)
+        self._has_answered: set[str] = set()
         self.cluster = ""
         """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
@@ -125,7 +126,7 @@ class Http:
         all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
         timeout_s = self.request_timeout_s if within_s is None else within_s
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
-        cut_by = self.deadline.option if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s else None
+        cut_by = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
         tls = None if is_plain(url) else self._context
         track = self.changes.track(method, url)
         with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
@@ -134,7 +135,19 @@ class Http:
             )
             seen.append(f"{reply.status} in")
             answered(reply.status)
+        if url.endswith(_POLLS):
+            self._has_answered.add(url)
         return reply
+
+    def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
+        """Return whether the deadline leaves a request so little time that a missing reply proves nothing.
+
+        A node that has answered an earlier poll may be slow, so any shortened timeout is too little for it.
+        """
+        if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s:
+            return True
+        is_shortened = left_s / 2 <= timeout_s < self.request_timeout_s
+        return is_shortened and url in self._has_answered
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""

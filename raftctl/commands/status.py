@@ -123,10 +123,10 @@ def health(
         return
     observed, verdict = _judge(session)
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
-        seen = session.client.observe()
-        if any(node.is_unknown for node in seen.nodes):
-            break  # the deadline cut this poll short, so the previous poll says more
-        observed, verdict = seen, health_of(seen, *_backup_check(session, seen))
+        seen = session.unless_cut_short(session.client.observe(), observed)
+        if seen is not observed:
+            observed = seen
+            verdict = health_of(seen, *_backup_check(session, seen))
     quorum = observed.quorum
     checks = [
         {"name": check.name, "condition": check.condition.value, "measured": check.measured} for check in verdict.checks
