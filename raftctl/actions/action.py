@@ -135,9 +135,9 @@ class Action(Plan, frozen=True, kw_only=True):
 
 
 class LeftOut(msgspec.Struct, frozen=True):
-    """A selected node that is unreachable.
+    """A selected node that the command cannot serve.
 
-    `why` is a sentence that gives the reason. `later` is the command to run once the node is back.
+    `why` is a sentence that gives the reason. `later` is the command to run once the node is ready.
     """
 
     node: int

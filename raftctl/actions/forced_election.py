@@ -6,44 +6,96 @@ meantime. In a handover, the leader holds writes until the node has every entry 
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from msgspec.structs import replace
 
 from raftctl.actions.action import expectation, wait_s
+from raftctl.advice import Advice, see
+from raftctl.checks.trigger_rules import has_working_leader, lacks_committed_entries, why_catching_up
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
+from raftctl.views.catch_up import show_catch_up
 
 HANDOVERS: Final = 3
 """How often a handover is tried. One slow sync is enough to make a handover fail."""
 _PAUSE_S: Final = 0.3
 _MAY_PASS: Final = frozenset({"transfer_timed_out", "target_lagging", "target_refused", "election_lost"})
+_CANNOT_WIN: Final = frozenset({"target_lagging", "target_unreachable", "target_refused", "not_voter", "node_not_found"})
+"""The refusals of a handover whose cause would also defeat a campaign."""
 
 
 def force_election(session: Session, observed: Observation, node: int) -> ActionReply:
     """Make `node` the leader. If the reply is not `observed`, the caller must watch for the effect.
 
     Raises:
-        CtlError: The cluster has changed since `observed`, the outcome of a request is unknown, or the
-            campaign failed. After an unknown outcome nothing more is sent.
+        CtlError: The cluster has changed since `observed`, the outcome of a request is unknown, the node cannot
+            win, or the campaign failed. After an unknown outcome nothing more is sent.
     """
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
     for attempt in range(HANDOVERS):
+        observed = _await_catch_up(session, observed, node)
+        if observed.leads(node):
+            return elected
         try:
             reply = session.engine.transfer_leader(node, expect=expectation(observed.leader), wait_s=wait_s(session))
             return replace(reply, action=elected.action, node=node, requested=elected.requested)
         except CtlError as error:
-            has_moved = error.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
-            if error.outcome_unknown or session.deadline.is_over or (has_moved and not attempt):
-                raise
-            session.output.note(f"the handover failed: {error.message}")
-            tries_again = (has_moved or error.code in _MAY_PASS) and session.deadline.again(_PAUSE_S)
+            failure = error
+        has_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
+        if failure.outcome_unknown or session.deadline.is_over or (has_moved and not attempt):
+            raise failure
+        session.output.note(f"the handover failed: {failure.message}")
+        tries_again = (has_moved or failure.code in _MAY_PASS) and session.deadline.again(_PAUSE_S)
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
         if not tries_again or observed.leader is None:
             break
+    if has_working_leader(observed) and _cannot_win(observed, node, failure):
+        failure.add_hint(f"node {node} could not win a campaign either, so none was started", see("doctor"))
+        raise failure
     session.output.note(f"node {node} campaigns without a pre-vote")
     return replace(session.engine.elect(node, pre_vote=False, expect=None, wait_s=wait_s(session)), changed=True)
+
+
+def _cannot_win(observed: Observation, node: int, failure: CtlError) -> bool:
+    return failure.code in _CANNOT_WIN or not observed.is_up(node) or lacks_committed_entries(observed, node)
+
+
+def _await_catch_up(session: Session, observed: Observation, node: int) -> Observation:
+    """Return the first poll in which the node is not catching up. Progress renews the default of `--timeout`.
+
+    Raises:
+        CtlError: `target_lagging` if the time is over.
+    """
+    behind = why_catching_up(observed, node)
+    if not behind:
+        return observed
+    session.output.note(f"{behind}; the election follows when it has caught up")
+    is_default = session.settings.timeout_s(math.inf) == math.inf
+    best = _progress(observed, node)
+    with session.output.progress() as bar:
+        while behind := why_catching_up(observed, node):
+            show_catch_up(bar, observed, node)
+            if not session.deadline.again(_PAUSE_S):
+                message = f"no election was started, because {behind}"
+                hint = Advice("repeat the command when the node has caught up", see("doctor"))
+                raise CtlError("target_lagging", message, hint=hint)
+            observed = session.observe(full_timeout_for=[node], last=observed)
+            reached = tuple(map(max, best, _progress(observed, node)))
+            if is_default and reached != best:
+                session.deadline.restart()
+            best = reached
+        bar.finish()
+    return observed
+
+
+def _progress(observed: Observation, node: int) -> tuple[float, ...]:
+    """Return values that grow while a node gets closer. A node that only keeps its distance would be awaited for ever."""
+    _matching, sent_bytes, _applied, installed_bytes = observed.progress(node)
+    lag = observed.lag(node)
+    return sent_bytes, installed_bytes, -math.inf if lag is None else -lag

@@ -17,7 +17,7 @@ from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
-from raftctl.advice import Advice, see
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, enforce, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
@@ -36,6 +36,7 @@ P = TypeVar("P", bound=Plan)
 _OF_THE_CLUSTER: Final = frozenset(
     {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
 )
+_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
 
 
 def approve(session: Session, *plans: Plan) -> bool:
@@ -81,32 +82,49 @@ def _judged(session: Session, plans: Sequence[P]) -> list[P]:
     return [msgspec.structs.replace(plan, findings=with_overrides(plan.findings, session.flags.override)) for plan in plans]
 
 
-def perform(session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut] = ()) -> None:
+def perform(
+    session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut] = (), later: Command | None = None
+) -> None:
     """Carry out all actions and print the results. All requests are sent before any effect is
     awaited.
 
     For each node that is left out, a warning is printed first and the result has a row. The exit code is then
     10.
 
+    Args:
+        later: The command to repeat for one node, without `--node`. If it is given, a node that turns out to be
+            unfit is left out too, unless no node is served.
+
     Raises:
         CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
     """
     for one in left_out:
-        session.output.warn(f"{one.why}, and is skipped", "once it is back", one.later)
+        _warn_of_skipped(session, one)
     if session.explains:
         explain_actions(session, _judged(session, actions))
         return
     if not approve(session, *actions):
         return
     results: list[ActionReply] = []
+    unfit: dict[int, CtlError] = {}
     try:
-        _do(session, actions, results)
+        _do(session, actions, results, None if later is None else unfit)
     finally:
+        if results and later is not None:
+            for node, error in unfit.items():
+                left_out = [*left_out, LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))]
+                _warn_of_skipped(session, left_out[-1])
         if results:
             not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
             _show_results(session, actions, results, not_done)
+    if unfit and not results:
+        raise next(iter(unfit.values()))
     if left_out:
         session.exit_code = ExitCode.DEGRADED
+
+
+def _warn_of_skipped(session: Session, one: LeftOut) -> None:
+    session.output.warn(f"{one.why}, and is skipped", "once it is ready", one.later)
 
 
 def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[], Action]]) -> None:
@@ -177,20 +195,30 @@ class _Sent(msgspec.Struct, frozen=True):
     how: str
 
 
-def _do(session: Session, actions: Sequence[Action], results: list[ActionReply]) -> None:
+def _do(
+    session: Session, actions: Sequence[Action], results: list[ActionReply], unfit: dict[int, CtlError] | None = None
+) -> None:
     """Carry out the actions, and add each observed result to `results`.
+
+    Args:
+        unfit: If given, it collects the errors that concern only one node, and the other nodes are still served.
 
     Raises:
         CtlError: The first action that was refused or not observed.
     """
     if first := [action.first for action in actions if action.first is not None]:
-        _do(session, first, [])
+        _do(session, first, [], unfit)
     waiting: list[_Sent] = []
     refused: CtlError | None = None
     for action in actions:
+        if unfit and action.node in unfit:
+            continue
         try:
             sent = _sent(session, action)
         except CtlError as error:
+            if unfit is not None and action.node is not None and error.exit_code in _OF_ONE_NODE:
+                unfit[action.node] = error
+                continue
             refused = error
             break
         if sent.reply.observed:
@@ -241,7 +269,8 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
             bar.finish()
         if is_default and any(one.action.works(observed) for one in left):
             session.deadline.restart()
-        if observed.statuses and not (last and session.deadline.is_over):  # a poll that was cut short proves nothing
+        is_cut_short = session.deadline.is_over or any(node.is_unknown for node in observed.nodes)
+        if observed.statuses and not (last and is_cut_short):
             last = condition(observed)
         if left and not session.deadline.again():
             break

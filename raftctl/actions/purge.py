@@ -90,8 +90,8 @@ def purge_log(
         status = replace(status, snapshot=status.applied)
         extent = extent.after_snapshot
 
-    findings = purge_rules(status, extent.requested, strict=strict, everywhere=everywhere)
-    if not extent.is_done:
+    findings = purge_rules(observed, status, extent.requested, strict=strict, everywhere=everywhere)
+    if not extent.is_done and status.is_started:
         findings += foreseen(session, observed, status)
 
     def send() -> ActionReply:

@@ -74,9 +74,17 @@ def _may_settle(observed: Observation) -> bool:
     return bool(members) and (all(map(observed.runs, members)) or (observed.leader is None and observed.quorum.reached))
 
 
-def settled_plan(session: Session, observe: Callable[[], Observation], plan: Callable[[Observation], Action]) -> Action:
-    """Return the plan of an action. While the cluster settles, the action is planned again."""
-    observed = observe()
+def settled_plan(
+    session: Session,
+    observe: Callable[[], Observation],
+    plan: Callable[[Observation], Action],
+    first: Observation | None = None,
+) -> Action:
+    """Return the plan of an action. While the cluster settles, the action is planned again.
+
+    `first` is a poll that the caller has already made.
+    """
+    observed = first or observe()
     settling = Settling(session, observed, 0.0 if session.flags.dry_run or session.explains else session.timeout_s / 2)
     while True:
         action = plan(observed)

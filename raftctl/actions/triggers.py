@@ -1,29 +1,34 @@
-"""The six triggers, and the start of an engine, as actions: their plan, their rules, and how their effect is observed."""
+"""The simple triggers, and the start of an engine, as actions: their plan, their rules, and how their effect is observed.
+
+Elections and purges have modules of their own.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunSummary
 from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
-from raftctl.actions.forced_election import HANDOVERS, force_election
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
     best_successor,
     check_member,
-    elect_rules,
     ended_drains,
     foreseen_refusals,
     has_leader,
-    how_to_elect,
+    no_successor,
     quorum_warning,
     revert_rules,
+    snapshot_rules,
     transfer_rules,
+    why_unfit,
+    without_data,
 )
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -34,90 +39,23 @@ from raftctl.session import Session
 from raftctl.text import human_seconds, listed, printable
 
 
-def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
-    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader.
-
-    With `hands_over`, that leader is first asked to hand over.
-    """
-    status = reachable_status(observed, node)
-    leader = observed.leader
-    leads = observed.leads(node)
-    disturbs = not pre_vote and leader is not None and not leads
-    hands_over = hands_over and disturbs
-    manner = "" if pre_vote or hands_over else " without a pre-vote"
-    tier = Tier.SEVERE if disturbs else Tier.MODERATE
-    steps = [f"node {node} campaigns for a term above {observed.term}{'' if pre_vote else ', without a pre-vote'}"]
-    if leader is not None and leads:
-        steps = [f"node {node} already leads term {leader.term}, and stays the leader"]
-    elif leader is not None and hands_over:
-        steps = [
-            f"node {leader.node_id} leads term {leader.term}, and hands over to node {node}; writes pause for a moment",
-            f"if the handover fails (up to {HANDOVERS} tries), node {node} campaigns without a pre-vote",
-        ]
-    elif leader is not None:
-        fate = "will be deposed" if disturbs else "stays the leader unless the others have lost contact with it"
-        steps.append(f"node {leader.node_id} leads term {leader.term} and {fate}")
-        steps += [f"while clients write, node {node} often loses to a longer log"] if disturbs else []
-
-    def send() -> ActionReply:
-        expect = expectation(status) if leader is not None else None
-        try:
-            if hands_over:
-                return force_election(session, observed, node)
-            return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
-        except CtlError as error:
-            if error.code == "pre_vote_refused" and leader is not None:
-                hint = how_to_elect(leader.node_id, node)
-                raise CtlError(
-                    error.code,
-                    f"node {node} was not elected: {error.message}",
-                    hint=hint,
-                    rule_ids=error.rule_ids,
-                    status=error.status,
-                    leader=error.leader,
-                    measured=error.measured,
-                ) from error
-            if error.code == "election_lost":
-                error.summary += _who_won(session, observed.term)
-                again = Advice("to let the leader hand over instead", Command("trigger elect", node=node, force=True))
-                error.add_hint(
-                    "a node cannot win while it lacks the newest entries",
-                    again if disturbs and not hands_over else see("status"),
-                )
-            raise
-
-    def seen(after: Observation) -> str | None:
-        now = after.status(node)
-        return f"node {node} leads term {now.term}" if now is not None and now.leads else None
-
-    return Action(
-        name="elect",
-        what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
-        node=node,
-        requested=requests.Elect(pre_vote),
-        tier=Tier.MILD if leads else tier,
-        has_work=not leads,
-        cluster=observed.cluster,
-        send=send,
-        seen=seen,
-        findings=[*elect_rules(observed, node), *foreseen(session, observed, status, pre_vote=pre_vote)],
-        steps=steps,
-    )
-
-
-def _who_won(session: Session, term: int) -> str:
-    """Return a clause that names the leader of a term after `term`, or "" if none is known."""
-    with suppress(CtlError):
-        if (winner := session.observe_with_leader().leader) is not None and winner.term > term:
-            return f"; node {winner.node_id} now leads term {winner.term}"
-    return ""
-
-
 def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
     """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the
     node decides.
     """
     return [] if session.flags.yes and not session.flags.dry_run else foreseen_refusals(observed, status, pre_vote=pre_vote)
+
+
+@contextmanager
+def explaining_blank(observed: Observation, status: NodeStatus) -> Iterator[None]:
+    """Give the refusal of a node without data its cause and remedy, which that node cannot know."""
+    try:
+        yield
+    except CtlError as error:
+        if error.code != "blank":
+            raise
+        message, hint = without_data(observed, status)
+        raise CtlError(error.code, message, hint=hint, status=error.status, leader=error.leader) from error
 
 
 def heartbeat(session: Session, observed: Observation) -> Action:
@@ -146,7 +84,12 @@ def heartbeat(session: Session, observed: Observation) -> Action:
 
 
 def snapshot(session: Session, observed: Observation, node: int) -> Action:
-    applied = index_of(reachable_status(observed, node).applied)
+    before = reachable_status(observed, node)
+    applied = index_of(before.applied)
+
+    def send() -> ActionReply:
+        with explaining_blank(observed, before):
+            return session.engine.snapshot(node, wait_s=wait_s(session))
 
     def seen(after: Observation) -> str | None:
         status = after.status(node)
@@ -160,10 +103,11 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         requested=requests.Snapshot(),
         tier=Tier.MILD,
         cluster=observed.cluster,
-        send=lambda: session.engine.snapshot(node, wait_s=wait_s(session)),
+        send=send,
         seen=seen,
         works=lambda after: (status := after.status(node)) is not None and status.building_snapshot,
         has_work=seen(observed) is None,
+        findings=snapshot_rules(observed, before) if session.flags.dry_run else (),  # otherwise the node decides
         steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
     )
 
@@ -174,7 +118,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
     if to is None:
         others = observed.up_without(leader.node_id if leader is not None else 0)
         if not others:
-            raise CtlError("refused", "no other voter is up to take over leadership", hint=see("status"))
+            raise no_successor(observed)
         to = best_successor(observed, others)
     check_member(observed, to)
 
@@ -273,32 +217,26 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
 
 
 def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
-    """Return the leader. Only a dry run continues without one, to show the failed rule.
+    """Return the leader. Only `explain` continues without one, to show the failed rule.
 
     Raises:
         CtlError: There is no leader.
     """
-    if observed.leader is None and not session.flags.dry_run:
+    if observed.leader is None and not session.explains:
         message, hint = no_leader(observed)
         raise CtlError("no_leader", message, hint=hint)
     return observed.leader
 
 
 def left_out(observed: Observation, later: Command) -> list[LeftOut]:
-    """Return the members that `--all` includes but that are unreachable or stopped. `later` is the command to
-    repeat for each such member, without `--node`.
+    """Return the members that `--all` includes but that are unfit. `later` is the command to repeat for each such
+    member, without `--node`.
     """
     out = []
     for report in observed.nodes:
-        if report.node_id is None or observed.role(report.node_id) == Role.NONE:
-            continue
-        if report.status is not None and not report.status.stopped:
-            continue
-        detail = report.why_no_status
-        silent = f"was not polled ({detail})" if report.is_unknown else f"does not answer ({detail})"
-        silent = report.silence if report.is_misplaced else silent
-        why = silent if report.status is None else "has a stopped engine"
-        out.append(LeftOut(report.node_id, f"node {report.node_id} {why}", later.with_options(node=report.node_id)))
+        node = report.node_id
+        if node is not None and observed.role(node) != Role.NONE and (why := why_unfit(observed, report)):
+            out.append(LeftOut(node, f"node {node} {why}", later.with_options(node=node)))
     return out
 
 
@@ -315,5 +253,5 @@ def reachable_status(observed: Observation, node: int) -> NodeStatus:
     if report.status is None:
         if report.is_misplaced and report.error is not None:
             raise CtlError(report.error.code, f"{report.management} {report.silence}", hint=report.error.hint)
-        raise CtlError("unreachable", f"node {node} {report.silence}", hint=see("status"))
+        raise CtlError("unreachable", f"node {node} {report.silence}", hint=see("doctor"))
     return report.status

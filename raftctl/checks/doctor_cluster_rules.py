@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
-from raftctl.advice import DIR, FILE, HOST, Advice, Command, OtherCommand, see
+from raftctl.advice import DIR, FILE, Advice, Command, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
@@ -15,8 +15,9 @@ from raftctl.checks.member_rules import config_settled
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     RESTORE_ALL,
+    TO_GROW,
     is_retired,
-    to_add,
+    to_add_again,
     to_begin,
     to_move,
     to_restore_quorum,
@@ -27,7 +28,6 @@ from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, counted, human_ms, listed, node_list
 
-_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 _LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
 
 
@@ -42,6 +42,10 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not observed.membership.configs:
         if observed.has_other_cluster:
             return  # `one-cluster` says what to do
+        if not observed.is_uninitialised and facts.living_cluster is None:
+            evidence = f"{leaderless}, and no node that answers knows the members"
+            yield Diagnosis(Severity.BAD, evidence, "see the findings about the nodes")
+            return
         wrong = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
         living = facts.living_cluster
         evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
@@ -105,7 +109,7 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     elif quorum.voters < 3:
         evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
         learners = observed.membership.learners
-        fix = Command("member promote", learners[0]) if learners else _GROW
+        fix = Command("member promote", learners[0]) if learners else TO_GROW
         yield Diagnosis(Severity.INFO, evidence, fix)
 
 
@@ -174,7 +178,7 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
         known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
         if known and status.is_started and not status.stopped:
             evidence = "is running, but is not a member of the cluster"
-            fix = Advice("stop its process", "to add it, start it with an empty data directory, then", to_add(status))
+            fix = Advice("stop its process", to_add_again(status))
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 

@@ -223,6 +223,10 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
     stalled = [node for node, why in facts.now.absences.items() if why is Absence.STALLED]
     for node in stalled:
         fix = Advice("check its disk and its network", "if it is catching up", _WAIT)
+        if (flow := facts.now.replication(node)) and flow.state == Flow.SNAPSHOT:
+            fix = Advice(
+                "wait until it has its snapshot", _WAIT, "if the transfer stands still, check its disk and its network"
+            )
         if facts.now.leads(node):
             hand_over = Advice("to let another voter answer writes", Command("trigger transfer-leader"))
             fix = Advice("check its disk and its state machine", hand_over if facts.now.quorum.reached else "")
@@ -409,6 +413,10 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     has_lost_entries = alarm.code in {"older_copy", "node_reverted"}
     if has_lost_entries and status and must_retire(facts.now, status) and has_quorum_without(facts.now, node):
         return for_older_copy(facts.now, node)
+    if alarm.code == "cannot_start" and status and len(facts.now.nodes) == 1:  # no node is known to rebuild it from
+        inspect = site_of(status).fit(EngineCommand("inspect", config="node.toml"))
+        others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
+        return Advice("to save its data, stop its process and follow the steps of", inspect, others)
     rebuild = Command("rejoin-node", node)
     # Only the hint for a damaged vote offers a recovery. A person must empty that node's directory first.
     has_vote = all(command.path != "recover plan" for command in alarm.advice.commands)

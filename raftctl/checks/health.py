@@ -105,6 +105,8 @@ def _leader(observed: Observation) -> Check:
 
 def _quorum(observed: Observation) -> Check:
     quorum = observed.quorum
+    if not quorum.voters and not observed.is_uninitialised:
+        return Check("quorum", Condition.DEGRADED, "no node that answers knows the voters", is_unknown=True)
     measured = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
     leader = observed.leader
     silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
@@ -140,6 +142,8 @@ def _members(observed: Observation) -> Check:
     who += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
     if who:
         return _check("members", False, f"{listed(who)}; {may_fail}")
+    if not quorum.voters and not observed.is_uninitialised:
+        return _check("members", False, "no node that answers knows the members")
     silent = [node.management for node in nameless]
     text = f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership" if silent else ""
     return _check("members", True, f"all up, {may_fail}{text}")

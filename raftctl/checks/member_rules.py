@@ -9,12 +9,12 @@ from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN
-from raftctl.checks.recovery_advice import for_older_copy, must_retire, to_restore_quorum
+from raftctl.checks.recovery_advice import for_older_copy, must_retire, no_leader, to_restore_quorum
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
-from raftctl.text import by_count, human_ms, listed
+from raftctl.text import by_count, human_ms, listed, node_list
 
 
 def one_leader(observed: Observation) -> Finding:
@@ -29,8 +29,14 @@ def one_leader(observed: Observation) -> Finding:
     agree = observed.leader is not None and words == [(observed.leader.node_id, observed.leader.term)]
     measured = listed(f"{f'node {leader}' if leader else 'no node'} leads term {term}" for leader, term in words)
     who = "1 voter reports" if len(asked) == 1 else f"{len(asked)} voters report"
+    measured = f"{who}: {measured}"
     hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
-    return finding("one-leader", agree, f"{who}: {measured}", "all report the same leader and term", hint=hint)
+    cut_off = [status.node_id for status in asked if observed.absence(status.node_id) is Absence.UNREACHED]
+    if observed.leader is None and observed.quorum.is_lost:
+        measured, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
+    elif cut_off and not agree:
+        measured += f"; the leader cannot reach {node_list(cut_off)}"
+    return finding("one-leader", agree, measured, "all report the same leader and term", hint=hint)
 
 
 def config_settled(observed: Observation, target: int | None) -> Finding:

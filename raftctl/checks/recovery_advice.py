@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.common.deployment import SHIPPED
-from raftctl.advice import FILE, REPORT, URL, Advice, Command, EngineCommand, Hint, N, see
+from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, see
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
@@ -30,6 +30,7 @@ FOR_SILENT_LEADER: Final = Advice(
     "if the leader has just failed, the other voters elect a new one by themselves",
     "if this persists, the node is still the leader, and only its endpoint is unreachable from here",
 )
+TO_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
 RESTORE_ALL: Final = 'restore a backup (docs/disaster.md, "Everything is gone")'
@@ -81,6 +82,12 @@ def is_retired(observed: Observation, node: NodeReport) -> bool:
 def to_add(status: NodeStatus) -> Command:
     """Return the command that adds a node to the cluster."""
     return Command("member add", _member(status))
+
+
+def to_add_again(status: NodeStatus) -> Advice:
+    """Return how a running node that is no member, for example because it was removed, becomes one."""
+    first = "to add it, start it with an empty data directory, then" if status.is_started else "to add it"
+    return Advice(first, to_add(status))
 
 
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
@@ -188,17 +195,26 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
     return _or_readmit(observed, node, start, "only if that directory is lost, start the node with an empty one")
 
 
+def voters_up(observed: Observation) -> str:
+    """Return how many voters are up and how many are needed, with the voters that are missing."""
+    quorum = observed.quorum
+    text = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+    missing = [node for node in observed.membership.voters if not observed.is_up(node)]
+    return f"{text}; {node_list(missing, 'is', 'are')} missing" if missing else text
+
+
 def no_leader(observed: Observation) -> tuple[str, Hint]:
     """Return what is known about the missing leader, and what to do. An election is suggested only if a quorum is up."""
     quorum = observed.quorum
     if not quorum.voters and observed.has_other_cluster:
         return "the expected cluster has no leader, and a node of a different cluster answers", see("doctor")
     if not quorum.voters:
-        return "there is no leader", see("doctor")
+        why = "the cluster is not initialised" if observed.is_uninitialised else "no node that answers knows the members"
+        return f"there is no leader, and {why}", see("doctor")
     if quorum.unknown:
         return "none of the polled nodes is the leader, and not all nodes were polled in time", "use a longer --timeout"
     if not quorum.reached:
-        up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+        up = voters_up(observed)
         if doubt := observed.doubt_of_lost_quorum:
             return f"{up}; {doubt}", Advice(to_restore_quorum(observed), see("doctor"))
         restore = to_restore_quorum(observed).under("no election can succeed without a quorum")
@@ -213,7 +229,7 @@ def no_leader(observed: Observation) -> tuple[str, Hint]:
         numbers = node_list([status.node_id for status in moved])
         message = f"there is no leader, because the other nodes still use the old address of {numbers}"
         return message, to_move(observed, moved[0])
-    return "there is no leader", Advice(see("status"), "to start an election", Command("trigger elect", node=N))
+    return "there is no leader", Advice(see("status"), "to start an election", Command("trigger elect"))
 
 
 def to_restore_quorum(observed: Observation, *, without: int | None = None) -> Advice:
@@ -276,6 +292,8 @@ def to_begin(facts: DoctorInput) -> Hint:
     """Return what to do if all nodes that answer are empty."""
     if facts.living_cluster is not None:
         return facts.living_cluster.hint
+    if not facts.now.is_uninitialised:
+        return Advice("first bring back the other nodes, which may have the cluster's data", "then", Command("doctor"))
     if facts.known_cluster:
         lost = f"if the data of cluster {facts.known_cluster[:8]} is lost, {RESTORE_ALL}"
         return Advice(lost, "to start an empty cluster", Command("init"))

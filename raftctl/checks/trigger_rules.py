@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.succession import rank
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.member_rules import no_other_recovering
-from raftctl.checks.recovery_advice import no_leader
+from raftctl.checks.recovery_advice import TO_GROW, for_new_incarnation, no_leader, to_add_again, voters_up
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import NodeStatus, index_of
-from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.quorum import count
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
 from raftctl.text import are, listed, node_list
+
+_WAIT: Final = Advice("to wait until the node has caught up", Command("health", wait=True, timeout="15m"))
 
 
 def check_member(observed: Observation, node: int) -> None:
@@ -28,7 +32,16 @@ def check_member(observed: Observation, node: int) -> None:
     members = observed.membership.members
     if members and node not in members:
         runs = " (a node with this id is running, but is not a member)" if observed.status(node) is not None else ""
-        raise CtlError("node_not_found", f"there is no member {node}{runs}; {are('member', members)}", hint=see("nodes"))
+        raise CtlError(
+            "node_not_found",
+            f"there is no member {node}{runs}; {are('member', members)}",
+            hint=_for_non_member(observed, node),
+        )
+
+
+def _for_non_member(observed: Observation, node: int) -> Advice:
+    status = observed.status(node)
+    return see("nodes") if status is None or observed.is_etcd else to_add_again(status)
 
 
 def has_leader(observed: Observation) -> Finding:
@@ -52,6 +65,19 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     return min(voters, key=order)
 
 
+def no_successor(observed: Observation) -> CtlError:
+    """Return the refusal to replace a leader, if no other voter is up."""
+    message = "no other voter is up to take over leadership"
+    if len(observed.membership.voters) > 1:
+        return CtlError("refused", f"{message}: {voters_up(observed)}", hint=see("doctor"))
+    hint = TO_GROW.under("to get another voter")
+    if learners := observed.membership.learners:
+        hint = Advice("to get another voter", Command("member promote", learners[0]))
+    return CtlError(
+        "refused", f"{message}: the cluster has only one voter", hint=see("status") if observed.is_etcd else hint
+    )
+
+
 def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     """Return the rules for a transfer of leadership to node `to`.
 
@@ -60,8 +86,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     leader = observed.leader
     findings = [has_leader(observed)]
     voters = observed.membership.voters
-    hint = Advice("a learner cannot lead", Command("member promote", to)) if to in observed.membership.learners else ""
-    findings.append(finding("target-voter", to in voters, are("voter", voters), f"node {to} is a voter", hint=hint))
+    findings.append(_target_voter(observed, to))
     if leader is None or leader.node_id == to or to not in voters:
         return findings
     reached = _target_reachable(observed, to)
@@ -71,11 +96,27 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
         behind = observed.why_behind(to, LAG_MAX)
         measured = behind or f"node {to} is {replication.condition}"
         required = f"at most {LAG_MAX} entries behind, and receiving entries"
-        findings.append(finding("target-caught-up", not behind, measured, required))
-    if (status := observed.status(to)) is not None and status.is_damaged:
-        measured = f"node {to} has {status.data_fault} data, so it will hand over to an intact voter; no node can be rebuilt while it leads"
-        findings.append(warning("target-whole", measured, "intact data"))
-    return findings
+        findings.append(finding("target-caught-up", not behind, measured, required, hint=_WAIT if behind else ""))
+    return findings + _damage_warning(observed, to)
+
+
+def _target_voter(observed: Observation, node: int) -> Finding:
+    voters = observed.membership.voters
+    hint = Advice()
+    if node not in voters:
+        hint = _for_non_member(observed, node) if voters else see("doctor")
+    if node in observed.membership.learners:
+        hint = Advice("a learner cannot lead", Command("member promote", node))
+    measured = are("voter", voters) if voters else "no node that answers knows the voters"
+    return finding("target-voter", node in voters, measured, f"node {node} is a voter", hint=hint)
+
+
+def _damage_warning(observed: Observation, to: int) -> list[Finding]:
+    status = observed.status(to)
+    if status is None or not status.is_damaged:
+        return []
+    measured = f"node {to} has {status.data_fault} data, so it will hand over to an intact voter; no node can be rebuilt while it leads"
+    return [warning("target-whole", measured, "intact data")]
 
 
 def _target_reachable(observed: Observation, to: int) -> Finding:
@@ -89,7 +130,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     why_not = _why_not_up(observed, to)
     up = observed.up_without(to)
     required = f"node {to} answers, its engine is running, and the leader reaches it"
-    hint = Advice(see("doctor"), f"voters that are up: {listed(up)}")
+    hint = Advice(_WAIT if why_catching_up(observed, to) else "", see("doctor"), f"voters that are up: {listed(up)}")
     may_be_up = observed.status(to) is None and not cut_off
     measured = why_not or f"node {to} answers"
     return finding("target-reachable", why_not is None, measured, required, hint=hint, overridable=may_be_up)
@@ -111,28 +152,81 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
     if absence is Absence.UNREACHED:
         address = observed.membership.nodes.get(node_id)
         return f"the leader cannot reach node {node_id}" + (f" at {address.raft}" if address is not None else "")
+    target = observed.replication(node_id)
+    if absence is Absence.STALLED and target is not None and target.state == Flow.SNAPSHOT:
+        return f"node {node_id} is {target.condition}"
     return f"node {node_id} {absence}" if absence is not None else None
 
 
-def elect_rules(observed: Observation, node: int) -> list[Finding]:
-    """Return the rules that say whether this node may campaign."""
-    voters = observed.membership.voters
+def elect_rules(observed: Observation, node: int, *, waits: bool = False) -> list[Finding]:
+    """Return the rules that say whether this node may campaign. If the command `waits`, the node may still be recovering."""
     status = observed.status(node)
-    findings = [finding("target-voter", node in voters, are("voter", voters), f"node {node} is a voter")]
-    if status is not None:
+    findings = [_target_voter(observed, node)]
+    if status is not None and not waits:
         until = f"recovering up to {status.recovering.until}" if status.recovering is not None else "not recovering"
-        findings.append(finding("target-whole", status.recovering is None, f"node {node}: {until}", "not recovering"))
+        hint = "" if status.recovering is None else see("doctor")
+        findings.append(
+            finding("target-whole", status.recovering is None, f"node {node}: {until}", "not recovering", hint=hint)
+        )
     return findings + quorum_warning(observed)
 
 
-def how_to_elect(leader: int, node: int) -> Advice:
-    """Return how to make `node` the leader while another node leads."""
+def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
+    """Return the rules of a forced election, which deposes no leader for a node that is known to be unable to win."""
+    node = status.node_id
+    waits = bool(why_catching_up(observed, node))
+    findings = [*elect_rules(observed, node, waits=waits), *_damage_warning(observed, node)]
+    if waits or node not in observed.membership.voters:
+        return findings
+    if has_working_leader(observed):
+        findings.append(_target_reachable(observed, node))
+    elif observed.leader is None and lacks_committed_entries(observed, node):
+        hint = Advice("to elect the voter with the newest log", Command("trigger elect", force=True))
+        findings.append(finding("can-win", False, f"node {node} lacks committed entries", "a complete log", hint=hint))
+    return findings
+
+
+def has_working_leader(observed: Observation) -> bool:
+    """Return whether a leader answers writes, so that a lost campaign would do harm."""
+    return observed.leader is not None and observed.quorum.takes_writes and not observed.has_stalled_leader
+
+
+def lacks_committed_entries(observed: Observation, node: int) -> bool:
+    """Return whether the node's log ends before a committed entry. No majority votes for such a node (paper 5.4.1)."""
+    status = observed.status(node)
+    return status is not None and any(index_of(other.committed) > index_of(status.last_log) for other in observed.statuses)
+
+
+def why_catching_up(observed: Observation, node: int) -> str:
+    """Return a sentence if a node cannot take over from the leader yet, but needs only time. Otherwise return ""."""
+    target = observed.replication(node)
+    absence = observed.absence(node)
+    if target is None or observed.has_stalled_leader or not observed.runs(node):
+        return ""
+    if absence is Absence.FENCED or target.state == Flow.UNREACHABLE:
+        return ""
+    if target.state == Flow.SNAPSHOT:
+        return f"node {node} is {target.condition}"
+    return observed.why_behind(node, LAG_MAX) or (f"node {node} {absence}" if absence else "")
+
+
+def how_to_elect(observed: Observation, node: int) -> Advice:
+    """Return how to make `node` the leader while another node leads, or what prevents that."""
+    force = Command("trigger elect", node=node, force=True)
+    if node not in observed.membership.voters:
+        return _target_voter(observed, node).hint
+    if behind := why_catching_up(observed, node):
+        return Advice(behind, "to elect it once it has caught up", force)
+    if why_not := _why_not_up(observed, node):
+        return Advice(why_not, see("doctor"))
+    if (status := observed.status(node)) is not None and status.is_damaged:
+        return Advice(f"node {node} has {status.data_fault} data", see("doctor"))
     return Advice(
-        f"node {leader} is the leader",
+        f"node {observed.leader_id} is the leader",
         "to replace it",
         Command("trigger transfer-leader", to=node),
         "to campaign as well if that fails",
-        Command("trigger elect", node=node, force=True),
+        force,
     )
 
 
@@ -144,24 +238,83 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     if status.stopped or status.fatal is not None:
         measured = f"the engine of node {node} is not running"
         return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]
+    if not status.is_started:
+        return [_lacks_data(observed, status)]
     followers = [one for one in observed.statuses if leader is not None and one.leader == leader.node_id]
     has_quorum = len({one.node_id for one in followers} & {*observed.membership.voters}) >= observed.quorum.needed
     if not pre_vote or leader is None or leader.node_id == node or not has_quorum:
         return []
     measured = f"a quorum follows node {leader.node_id}, and would refuse the pre-vote"
-    return [finding("can-win", False, measured, "no working leader", hint=how_to_elect(leader.node_id, node))]
+    return [finding("can-win", False, measured, "no working leader", hint=how_to_elect(observed, node))]
+
+
+def snapshot_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
+    """Return why a node is certain to refuse a snapshot."""
+    if refusals := foreseen_refusals(observed, status, pre_vote=False):
+        return refusals
+    return [] if index_of(status.applied) else [_lacks_data(observed, status)]
+
+
+def _lacks_data(observed: Observation, status: NodeStatus) -> Finding:
+    measured, hint = without_data(observed, status)
+    return finding("target-runs", False, measured, "a node with data", hint=hint)
 
 
 def quorum_warning(observed: Observation) -> list[Finding]:
-    """Warn about a leader without a quorum. A leader whose timers are off does not step down."""
+    """Warn if too few voters are up. The rule refuses nothing, because a voter that does not answer raftctl may vote.
+
+    There may still be a leader, because a leader whose timers are off does not step down.
+    """
     quorum = observed.quorum
-    if observed.leader is None or quorum.reachable >= quorum.needed:
+    if not quorum.is_lost:
         return []
-    measured = f"node {observed.leader.node_id} leads, but only {quorum.reachable} of {quorum.voters} voters are up"
-    return [warning("quorum", measured, f"a quorum of {quorum.needed}")]
+    measured = f"only {voters_up(observed)}"
+    if observed.leader is not None:
+        measured = f"node {observed.leader.node_id} leads, but {measured}"
+    return [warning("quorum", measured, "a quorum")]
 
 
-def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False) -> list[Finding]:
+def why_unfit(observed: Observation, report: NodeReport) -> str:
+    """Return why a node can neither take a snapshot nor purge its log, as the text that follows its name, or ""."""
+    status = report.status
+    if status is None:
+        if report.is_misplaced:
+            return report.silence
+        return f"{'was not polled' if report.is_unknown else 'does not answer'} ({report.why_no_status})"
+    if status.stopped or status.fatal is not None:
+        return "has a stopped engine"
+    if status.has_alarm("disk_stalled"):
+        return "has a stalled disk"
+    if status.restoring is not None:
+        return "is installing a snapshot"
+    return "" if index_of(status.applied) else _no_data(observed, status)
+
+
+def _no_data(observed: Observation, status: NodeStatus) -> str:
+    target = observed.replication(status.node_id)
+    if target is not None and target.state == Flow.SNAPSHOT:
+        return f"is {target.condition}"
+    if status.last_log is None:
+        return "is empty"
+    return "has applied no entry yet" if status.leader is not None else "has applied no entry, because it has no leader"
+
+
+def without_data(observed: Observation, status: NodeStatus) -> tuple[str, Advice]:
+    """Return why a running node has applied no entry, and what to do."""
+    node = status.node_id
+    hint = see("doctor")
+    if observed.is_new_incarnation(status):
+        hint = for_new_incarnation(observed, node)
+    elif why_catching_up(observed, node):
+        hint = _WAIT
+    elif observed.leader is None:
+        hint = Advice(no_leader(observed)[1])
+    return f"node {node} {_no_data(observed, status)}", hint
+
+
+def purge_rules(
+    observed: Observation, status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False
+) -> list[Finding]:
     """Return the rules that check whether a snapshot covers the entries to delete."""
     end = index_of(status.snapshot)
     purged = index_of(status.purged)
@@ -173,6 +326,9 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
         Advice("add --snapshot, or first run", take) if runs else Advice("the node's engine is not running", see("doctor"))
     )
     measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
+    if runs and not end and not index_of(status.applied):
+        measured, hint = without_data(observed, status)
+        return [finding("snapshot-covers", False, measured, "a snapshot", hint=hint)]
     if strict:
         applied = index_of(status.applied)
         if upto > applied:
@@ -194,14 +350,29 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
     if observed.leader is not None:
         leads = observed.leader.node_id == to
         measured = f"node {observed.leader.node_id} leads"
-        findings.append(finding("target-not-leader", not leads, measured, f"node {to} does not lead"))
+        hint = (
+            Advice("first", Command("trigger transfer-leader")) if observed.up_without(to) else no_successor(observed).hint
+        )
+        findings.append(
+            finding("target-not-leader", not leads, measured, f"node {to} does not lead", hint=hint if leads else "")
+        )
     if allow and observed.is_up(to) and not observed.leads(to):
         measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
         findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
     alone = no_other_recovering(observed, to)
     if allow and alone.verdict.refuses:
         findings.append(alone.as_warning())
-    return [*findings, _few_reverts(observed, to)] if allow else findings
+    return [*findings, *_quorum_without(observed, to), _few_reverts(observed, to)] if allow else findings
+
+
+def _quorum_without(observed: Observation, to: int) -> list[Finding]:
+    """Warn if emptying a voter would end the quorum, because only a quorum of the other voters can admit it again."""
+    heard = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
+    rest = count(observed, without=[to], joining=heard)
+    if observed.leader is None or to not in observed.membership.voters or rest.up >= rest.needed:
+        return []
+    measured = f"do not empty node {to}: that would end the quorum, and an empty node cannot rejoin without one"
+    return [warning("quorum-without-target", measured, f"{rest.needed} other voters up, not {rest.up}")]
 
 
 def _few_reverts(observed: Observation, to: int) -> Finding:

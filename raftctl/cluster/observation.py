@@ -181,6 +181,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return self.leader is not None
 
     @property
+    def is_uninitialised(self) -> bool:
+        """Whether no cluster has been formed. A silent node, or one that cannot read its log, may belong to a cluster."""
+        is_silent = any(node.status is None and not node.is_misplaced for node in self.nodes)
+        has_data = any(status.is_started and status.cluster_id for status in self.statuses)
+        return not (self.membership.configs or is_silent or has_data)
+
+    @property
     def of_members(self) -> list[NodeStatus]:
         """The statuses of the members. While the members are not known, the statuses of all nodes."""
         return [status for status in self.statuses if not self.knows_members or status.node_id in self.membership.members]

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Final
 
-from raftctl.actions import purge, triggers
+from raftctl.actions import election, purge, triggers
+from raftctl.actions.action import Action, LeftOut
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.trigger_rules import best_successor
+from raftctl.checks.recovery_advice import no_leader
+from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
+from raftctl.cluster.models import BEFORE_LOG
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, option
+from raftctl.commands.options import AllOption, NodeOption, ToOption, argument, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import is_interactive
 from raftctl.session import Session
+
+_HOW_TO_PURGE: Final = Advice("give the index of the last entry to delete", "or", Command("purge-log", upto="snapshot"))
 
 
 def elect(
@@ -46,8 +52,11 @@ def elect(
         others = observed.up_without(chosen)
         hint = Advice("to elect another voter", Command("trigger elect", node=others[0], force=True)) if others else ""
         session.output.warn(f"node {chosen} is already the leader, so no election is started", hint)
+    elif chosen in observed.drained:
+        session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
     is_raw = pre_vote is False
-    perform(session, [triggers.elect(session, observed, chosen, pre_vote=not (replaces or is_raw), hands_over=not is_raw)])
+    plan = partial(election.elect, session, node=chosen, pre_vote=not (replaces or is_raw), hands_over=not is_raw)
+    perform(session, [settled_plan(session, partial(session.observe, full_timeout_for=[chosen]), plan, first=observed)])
 
 
 def heartbeat(session: Session) -> None:
@@ -59,7 +68,10 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
     """Take a snapshot of everything applied so far."""
     observed, chosen = _chosen(session, node, everywhere=everywhere)
     actions = [triggers.snapshot(session, observed, one) for one in chosen]
-    perform(session, actions, triggers.left_out(observed, Command("trigger snapshot")) if everywhere else ())
+    if everywhere:
+        _perform_on_all(session, observed, actions, Command("trigger snapshot"))
+    else:
+        perform(session, actions)
 
 
 def _upto(text: str) -> str:
@@ -68,14 +80,15 @@ def _upto(text: str) -> str:
 
 def purge_log(
     session: Session,
+    word: Annotated[str | None, argument("[INDEX]", hidden=True)] = None,
     upto: Annotated[
-        str,
+        str | None,
         option(
             "--upto INDEX|snapshot",
             "Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
             parser=_upto,
         ),
-    ],
+    ] = None,
     node: NodeOption = None,
     everywhere: AllOption = False,
     strict: Annotated[bool, option("--strict", "Fail instead of deleting fewer entries.")] = False,
@@ -83,15 +96,47 @@ def purge_log(
 ) -> None:
     """Delete log entries that a snapshot covers.
 
-    This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary.
+    This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary. You can leave
+    out the word --upto before the index.
     """
+    upto, node = _limit_and_node(session, word, upto, node)
     index = None if upto == "snapshot" else int(upto)
     offers = is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)
     later = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
     plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers)
     actions = [plan(session, observed, one, index) for one in chosen]
-    perform(session, actions, triggers.left_out(observed, later) if everywhere else ())
+    if everywhere:
+        _perform_on_all(session, observed, actions, later, strict=strict)
+    else:
+        perform(session, actions)
+    if sys.stderr.isatty() and not session.flags.dry_run:
+        _note_kept_space(session, observed, actions, is_default=node is None and not everywhere)
+
+
+def _limit_and_node(session: Session, word: str | None, upto: str | None, node: int | None) -> tuple[str, int | None]:
+    """Return the values of `--upto` and `--node`. A bare word is the limit, or the node if `--upto` is given too."""
+    if upto is None:
+        if word is None:
+            raise usage("missing option --upto", _HOW_TO_PURGE)
+        try:
+            return _upto(word), node
+        except ValueError as error:
+            raise usage(f"invalid index: {error}", _HOW_TO_PURGE) from error
+    if word is None:
+        return upto, node
+    named = session.node_id(word)
+    if node not in {None, named}:
+        raise usage("the node is named twice", "give it either as NODE or with --node")
+    return upto, named
+
+
+def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default: bool) -> None:
+    """Say why a purge may have freed less space than a person expects."""
+    if any(one.first is not None for one in purges) and len(observed.membership.voters) < 3:
+        session.output.note("with fewer than three voters, the new snapshot takes the space of a full copy of the data")
+    if is_default and len(observed.membership.members) > 1:
+        session.output.note("the other nodes keep their logs; add --all to purge them too")
 
 
 def transfer_leader(session: Session, to: ToOption = None) -> None:
@@ -116,8 +161,22 @@ def allow_next_revert(
     perform(session, [triggers.allow_next_revert(session, observed, to, allow=allow, ttl_s=ttl_s)])
 
 
+def _perform_on_all(
+    session: Session, observed: Observation, actions: Sequence[Action], later: Command, *, strict: bool = False
+) -> None:
+    """Serve the fit nodes, and name the other members. With `strict`, a rule that refuses one node refuses all."""
+    chosen = {one.node for one in actions}
+    left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
+    refused = {one.node: found.measured for one in actions for found in one.findings if found.verdict.refuses}
+    if not strict and len(refused) < len(actions):
+        actions = [one for one in actions if one.node not in refused]
+        members = observed.membership.members
+        left_out += [LeftOut(node, refused[node], later.with_options(node=node)) for node in members if node in refused]
+    perform(session, actions, left_out, later=None if strict else later)
+
+
 def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
-    """Poll the cluster, and choose the nodes to act on: the named node, all running nodes, or the leader.
+    """Poll the cluster, and choose the nodes to act on: the named node, all fit nodes, or the leader.
 
     The named nodes get the full timeout.
 
@@ -131,15 +190,18 @@ def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Ob
     observed = session.observe(full_timeout_for=ALL_NODES)
     if node is not None:
         raise usage("--node and --all are mutually exclusive")
+    if fit := [report.status.node_id for report in observed.nodes if report.status and not why_unfit(observed, report)]:
+        return observed, fit
+    # Without a fit node, the refusal of a running node says what is wrong.
     if running := [status.node_id for status in observed.statuses if not status.stopped]:
         return observed, running
-    raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("status"))
+    raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("doctor"))
 
 
 def _leader(observed: Observation) -> int:
     if observed.leader is None:
-        message = "this command acts on the leader by default, but there is no leader"
-        raise CtlError("no_leader", message, hint="choose a node with --node N")
+        why, hint = no_leader(observed)
+        raise CtlError("no_leader", why, hint=Advice("this command needs no leader if you add --node N or --all", hint))
     return observed.leader.node_id
 
 
@@ -158,8 +220,9 @@ def _candidate(observed: Observation, *, replaces: bool) -> int:
             return leader
         if able := observed.up_without(leader) or [*filter(observed.runs, others)]:
             return best_successor(observed, able)
-        raise CtlError("refused", "no other voter is up to take over leadership", hint=see("status"))
+        raise no_successor(observed)
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
     if not voters:
-        return _leader(observed)
-    return max(voters, key=lambda one: (one.last_log.term, one.last_log.index) if one.last_log else (0, 0)).node_id
+        why, hint = no_leader(observed)
+        raise CtlError("no_leader", why, hint=hint)
+    return max(voters, key=lambda one: (observed.is_up(one.node_id), one.last_log or BEFORE_LOG, -one.fitness)).node_id

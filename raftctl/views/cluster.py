@@ -193,7 +193,7 @@ def condition(observed: Observation) -> str:
     else:
         who = f"node {leader.node_id} leads term {leader.term}"
     if not quorum.voters:
-        return f"{who}, not initialised"
+        return f"{who}, {'not initialised' if observed.is_uninitialised else 'members unknown'}"
     up = f"{quorum.reachable} of {quorum.voters} voters up"
     if observed.has_stalled_leader:
         return f"{who}, but ANSWERS NO WRITE; {up}"

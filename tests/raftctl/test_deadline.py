@@ -513,8 +513,8 @@ def test_a_leader_that_only_its_followers_reach_is_named(cluster, raftctl, hangi
 def test_without_a_quorum_the_hint_is_to_bring_voters_back(cluster, raftctl, hanging, line, more):
     cluster.lead(None)
     hanging |= {2, 3}
-    error = raftctl(f"{line}{more} -o json", code=5 if more else 11).error
+    error = raftctl(f"{line}{more} -o json", code=11).error
     assert "no leader: 1 of 3 voters up, 2 needed" in error["message"]
     assert "no election can succeed without a quorum: start nodes 2 and 3 with " in error["hint"]
     assert "raftctl doctor" in error["hint"]
-    assert "elect --node" not in error["hint"]
+    assert "trigger elect" not in error["hint"]

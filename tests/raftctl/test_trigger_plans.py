@@ -10,7 +10,7 @@ import pytest
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.run_record import RunSummary
-from raftctl.actions import triggers
+from raftctl.actions import election, triggers
 from raftctl.actions.action import WAIT_S, Action
 from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
@@ -61,7 +61,7 @@ def session(**flags: bool) -> SimpleNamespace:
     client = mock.Mock()
     client.purge_log.return_value = ActionReply(action="purge_log", node=1)
     deadline = SimpleNamespace(server_wait_s=lambda most_s: most_s)
-    return SimpleNamespace(flags=Flags(**flags), deadline=deadline, client=client, engine=client)
+    return SimpleNamespace(flags=Flags(**flags), explains=True, deadline=deadline, client=client, engine=client)
 
 
 def steps(action: Action) -> str:
@@ -82,7 +82,7 @@ def objections(action: Action) -> dict[str, str]:
 
 
 def elect(observed: Observation, *, pre_vote: bool = True, **flags: bool) -> Action:
-    return triggers.elect(session(**flags), observed, 2, pre_vote=pre_vote)
+    return election.elect(session(**flags), observed, 2, pre_vote=pre_vote)
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
@@ -98,7 +98,7 @@ def test_an_election_says_what_becomes_of_the_leader(pre_vote, fate):
 
 def test_an_election_without_a_leader_is_sent_without_a_condition():
     mine = session()
-    triggers.elect(mine, poll(leader=None), 2, pre_vote=True).send()
+    election.elect(mine, poll(leader=None), 2, pre_vote=True).send()
     assert mine.engine.elect.call_args.kwargs["expect"] is None
 
 
@@ -150,7 +150,12 @@ def test_an_acknowledgement_older_than_the_wait_proves_no_heartbeat(age_ms, is_s
 
 @pytest.mark.parametrize(("silent", "expected"), [([3], {}), ([2, 3], {"quorum": "warn"})])
 def test_a_bare_quorum_causes_no_warning(silent, expected):
-    assert objections(triggers.heartbeat(session(), poll(dict.fromkeys(silent, SILENT)))) == expected
+    observed = poll(dict.fromkeys(silent, SILENT), targets={node: {"state": "unreachable"} for node in silent})
+    assert objections(triggers.heartbeat(session(), observed)) == expected
+
+
+def test_voters_that_answer_the_leader_are_not_called_missing():
+    assert objections(triggers.heartbeat(session(), poll({2: SILENT, 3: SILENT}))) == {}
 
 
 # -- purge -----------------------------------------------------------------------------------------
@@ -437,7 +442,7 @@ PLANS = {
 
 
 @pytest.mark.parametrize("name", ["heartbeat", "transfer", "revert"])
-def test_a_dry_run_without_a_leader_shows_the_failed_rule(name):
+def test_an_explanation_without_a_leader_shows_the_failed_rule(name):
     action = PLANS[name](poll(leader=None))
     assert (action.node, objections(action)["one-leader"]) == (None, "fail")
 

@@ -581,8 +581,9 @@ def test_force_hands_over_to_the_best_follower(cluster, raftctl):
     [
         (["transfer_timed_out"], [HANDOVER] * 2, 0),
         (["election_lost", "precondition_failed"], [HANDOVER] * 3, 0),
-        (["target_lagging"] * 3, [*[HANDOVER] * 3, CAMPAIGN], 0),
-        (["target_unreachable"], [HANDOVER, CAMPAIGN], 0),
+        (["transfer_timed_out"] * 3, [*[HANDOVER] * 3, CAMPAIGN], 0),
+        (["target_lagging"] * 3, [HANDOVER] * 3, 5),
+        (["target_unreachable"], [HANDOVER], 5),
         (["precondition_failed"], [HANDOVER], 6),
         (["transfer_in_progress"], [HANDOVER], 6),
         (["timed_out"], [HANDOVER], 7),
@@ -628,7 +629,7 @@ def test_a_campaign_warns_that_it_may_lose_and_names_the_winner(cluster, raftctl
 def test_a_lost_campaign_advises_a_handover(cluster, raftctl):
     cluster.answers(CAMPAIGN, problem(409, "election_lost"))
     error = raftctl("trigger elect --node 2 --no-pre-vote --yes --confirm demo -o json", code=7).error
-    assert error["hint_commands"] == [["raftctl", "trigger", "elect", "--node", "2", "--force"]]
+    assert "raftctl trigger elect --node 2 --force" in advised(error)
 
 
 @pytest.mark.parametrize(
@@ -701,3 +702,20 @@ def test_a_person_is_offered_a_snapshot_if_the_present_one_frees_nothing(cluster
     types("y")
     raftctl("purge-log --upto snapshot")
     assert cluster.nodes[1]["purged"] == log_id(100)
+
+
+@pytest.mark.parametrize(("words", "node", "upto"), [("40", 1, 40), ("snapshot --node 2", 2, 50), ("2 --upto 40", 2, 40)])
+def test_a_bare_word_is_the_limit_of_a_purge_unless_upto_is_given(cluster, raftctl, words, node, upto):
+    raftctl(f"purge-log {words} --yes")
+    assert [(one[1], one[3]["upto"]) for one in cluster.mutations] == [(node, upto)]
+
+
+@pytest.mark.parametrize("words", ["0", "db3", "2 --upto 40 --node 3"])
+def test_a_bare_word_that_fits_nowhere_is_2(cluster, raftctl, words):
+    raftctl(f"purge-log {words} --yes", code=2)
+
+
+@pytest.mark.parametrize(("options", "is_noted"), [("", True), ("--node 1", False), ("--all", False)])
+def test_a_person_learns_that_only_the_leader_was_purged(cluster, raftctl, types, options, is_noted):
+    types("y")
+    assert ("--all" in raftctl(f"purge-log 40 {options}").err) is is_noted

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions import purge, triggers
+from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action
 from raftctl.advice import Command, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
@@ -263,7 +263,7 @@ class FileRunbook(Runbook):
             case "snapshot":
                 return triggers.snapshot(run.session, observed, node)
             case "elect":
-                return triggers.elect(run.session, observed, node, pre_vote=True)
+                return election.elect(run.session, observed, node, pre_vote=True)
             case "transfer-leader":
                 return triggers.transfer_leader(run.session, observed, node)
             case _:

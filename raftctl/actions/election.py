@@ -1,0 +1,131 @@
+"""An election as an action: its plan, its request, and why it has failed."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from raftctl.actions import requests
+from raftctl.actions.action import Action, expectation, wait_s
+from raftctl.actions.forced_election import HANDOVERS, force_election
+from raftctl.actions.triggers import explaining_blank, foreseen, reachable_status
+from raftctl.advice import Advice, Command, see
+from raftctl.checks.recovery_advice import no_leader, voters_up
+from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, why_catching_up
+from raftctl.cluster.models import ActionReply
+from raftctl.cluster.observation import Observation
+from raftctl.cluster.quorum import candidates
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.session import Session
+
+
+def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
+    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader.
+
+    With `hands_over`, such an election is forced: the leader is first asked to hand over, and the node does not
+    campaign if it is known to be unable to win.
+    """
+    status = reachable_status(observed, node)
+    leads = observed.leads(node)
+    if hands_over and _lacks_quorum(observed):
+        pre_vote = True  # it finds out whether the silent voters run, and raises no term if they do not
+    is_forced = hands_over and not pre_vote and not leads
+    deposes = not pre_vote and observed.leader is not None and not leads
+    asks_leader = is_forced and deposes
+
+    def send() -> ActionReply:
+        try:
+            if asks_leader:
+                return force_election(session, observed, node)
+            expect = expectation(status) if observed.leader is not None else None
+            with explaining_blank(observed, status):
+                return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
+        except CtlError as error:
+            if error.code in {"pre_vote_refused", "election_lost"}:
+                raise _defeat(session, error, observed, node, is_forced=is_forced) from error
+            raise
+
+    def seen(after: Observation) -> str | None:
+        now = after.status(node)
+        return f"node {node} leads term {now.term}" if now is not None and now.leads else None
+
+    steps = _handover_steps(observed, node) if asks_leader else _campaign_steps(observed, node, pre_vote=pre_vote)
+    rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
+    manner = "" if pre_vote or asks_leader else " without a pre-vote"
+    tier = Tier.SEVERE if deposes else Tier.MODERATE
+    return Action(
+        name="elect",
+        what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
+        node=node,
+        requested=requests.Elect(pre_vote),
+        tier=Tier.MILD if leads else tier,
+        has_work=not leads,
+        cluster=observed.cluster,
+        send=send,
+        seen=seen,
+        findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
+        steps=steps,
+    )
+
+
+def _lacks_quorum(observed: Observation) -> bool:
+    """Return whether too few voters answer, and none of them leads or follows a leader."""
+    return observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum
+
+
+def _handover_steps(observed: Observation, node: int) -> list[str]:
+    leader = observed.leader
+    assert leader is not None
+    steps = [
+        f"node {leader.node_id} leads term {leader.term}, and hands over to node {node}; writes pause for a moment",
+        f"if the handover fails (up to {HANDOVERS} tries), node {node} campaigns without a pre-vote, unless it cannot win",
+    ]
+    if behind := why_catching_up(observed, node):
+        return [f"{behind}, so raftctl waits until it has caught up", *steps]
+    return steps
+
+
+def _campaign_steps(observed: Observation, node: int, *, pre_vote: bool) -> list[str]:
+    leader = observed.leader
+    campaign = f"node {node} campaigns for a term above {observed.term}{'' if pre_vote else ', without a pre-vote'}"
+    if leader is None:
+        return [campaign]
+    if leader.node_id == node:
+        return [f"node {node} already leads term {leader.term}, and stays the leader"]
+    leads = f"node {leader.node_id} leads term {leader.term}"
+    if pre_vote:
+        return [campaign, f"{leads} and stays the leader unless the others have lost contact with it"]
+    return [campaign, f"{leads} and will be deposed", f"while clients write, node {node} often loses to a longer log"]
+
+
+def _defeat(session: Session, error: CtlError, before: Observation, node: int, *, is_forced: bool) -> CtlError:
+    """Return the error of a lost election. The node knows only its votes, so the cause comes from a new poll."""
+    after = before
+    with suppress(CtlError):
+        has_deposed = before.leader is not None and error.code == "election_lost"
+        after = session.observe_with_leader() if has_deposed else session.observe(last=before)
+    code = error.code
+    message = f"node {node} was not elected: {error.message}"
+    if _lacks_quorum(after) and error.leader is None:
+        _why, hint = no_leader(after)
+        code = "no_quorum"
+        message = f"node {node} was not elected, because there is no quorum: {voters_up(after)}"
+    elif after.leader is None:
+        hint = _without_leader(after, node)
+    else:
+        hint = see("doctor") if is_forced else how_to_elect(after, node)
+        if after.leader.term > before.term:
+            message += f"; node {after.leader.node_id} now leads term {after.leader.term}"
+    return CtlError(
+        code, message, hint=hint, rule_ids=error.rule_ids, status=error.status, leader=error.leader, measured=error.measured
+    )
+
+
+def _without_leader(observed: Observation, loser: int) -> Advice:
+    """Return what to do after a lost election, if no leader answers although there may be a quorum."""
+    if doubt := observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum:
+        return Advice(doubt, see("doctor"))
+    winners = [one.node for one in candidates(observed) if one.can_win]
+    if winners and loser not in winners:
+        return Advice(f"node {winners[0]} has a newer log; to elect it", Command("trigger elect", node=winners[0]))
+    return Advice("check the disks of the voters, and the links between them", see("doctor"))
