@@ -35,11 +35,13 @@ class Deadline:
 
     Args:
         seconds: The time from now. With 0 there is no deadline, and everything is tried once.
+        is_default: The operator did not choose the time, so it may be extended.
     """
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, *, is_default: bool = False) -> None:
         self._ends_at = math.inf
         self.begin(seconds)
+        self.is_default = is_default
 
     def restart(self) -> None:
         """Restart the clock, so that the next operation has the whole time again."""
@@ -49,8 +51,14 @@ class Deadline:
         """Set the deadline. `option` names the option that sets the deadline, for messages."""
         self.seconds = seconds
         self.option = option
+        self.is_default = False
         self._repeats = seconds > 0
         self.restart()
+
+    def excuse(self, seconds: float) -> None:
+        """Give back time in which the command made progress, unless the operator chose the deadline."""
+        if self.is_default:
+            self._ends_at += seconds
 
     def lift(self) -> None:
         """Remove the deadline."""

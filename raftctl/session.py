@@ -114,7 +114,9 @@ class Session:
     @functools.cached_property
     def deadline(self) -> Deadline:
         """The deadline of all requests. The clock starts with the first request."""
-        return Deadline(self.timeout_s if self.timeout_meaning.seconds is not None else 0.0)
+        if self.timeout_meaning.seconds is None:
+            return Deadline(0.0)
+        return Deadline(self.timeout_s, is_default=not self.has_timeout)
 
     @functools.cached_property
     def client(self) -> ClusterClient:

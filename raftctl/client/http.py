@@ -28,6 +28,7 @@ from raftctl.client.transport import (
     StatusError,
     Transport,
     UnknownHostError,
+    transfer_s,
 )
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges, operator_and_host
 from raftctl.config.endpoint_url import ENDPOINT_HINT
@@ -59,7 +60,7 @@ class Http:
     `read_only` is set for `--dry-run`: any request but a GET is then a bug, and is not sent. `poll_limit_s`
     is the timeout of a status poll of several nodes; by default, polls use the request timeout.
     `has_longer_timeout` says whether a request gets more time than a poll. No request starts or lasts beyond
-    `deadline`.
+    `deadline`, except that a default deadline does not count the time in which large bodies travel.
     """
 
     request_timeout_s: float
@@ -105,8 +106,8 @@ class Http:
         wait_s: float = 0.0,
         within_s: float | None = None,
     ) -> Reply:
-        """Return the reply, whatever its status. The timeout covers the whole reply, including its
-        body.
+        """Return the reply, whatever its status. The timeout covers the whole reply, and large bodies
+        add to it.
 
         Args:
             wait_s: How long the node may hold back its reply, in addition to the timeout.
@@ -128,13 +129,22 @@ class Http:
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
         cut_by = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
         tls = None if is_plain(url) else self._context
+        begun = time.monotonic()
         track = self.changes.track(method, url)
         with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
             reply = self._transport.send(
-                method, url, all_headers, body or b"", connect_timeout_s=connect_timeout_s, timeout_s=timeout_s, tls=tls
+                method,
+                url,
+                all_headers,
+                body or b"",
+                connect_timeout_s=connect_timeout_s,
+                timeout_s=timeout_s,
+                tls=tls,
+                most_s=math.inf if self.deadline.is_default else left_s,
             )
             seen.append(f"{reply.status} in")
             answered(reply.status)
+        self.deadline.excuse(min(time.monotonic() - begun, transfer_s(len(body or b"") + len(reply.body))))
         if url.endswith(_POLLS):
             self._has_answered.add(url)
         return reply

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import socket
 import ssl
 import sys
@@ -31,6 +32,13 @@ T = TypeVar("T")
 
 _KEEP_S: Final = 5.0
 """How long an idle connection is kept. Nodes and proxies keep idle connections much longer."""
+BYTES_PER_S_MIN: Final = 64 * 1024
+"""The lowest rate at which a body of any size arrives in time."""
+
+
+def transfer_s(size_bytes: int) -> int:
+    """Return the additional time that a body gets, so that a narrow link causes no timeout."""
+    return size_bytes // BYTES_PER_S_MIN
 
 
 class NotSentError(Exception):
@@ -102,8 +110,14 @@ class Transport:
         connect_timeout_s: float,
         timeout_s: float,
         tls: ssl.SSLContext | None,
+        most_s: float = math.inf,
     ) -> Reply:
-        """Return the reply, whatever its status. `timeout_s` covers everything up to the last byte of the reply."""
+        """Return the reply, whatever its status.
+
+        `timeout_s` covers everything up to the last byte of the reply. It grows by the `transfer_s` of the
+        body, and of the reply as far as it has arrived, but not beyond `most_s`.
+        """
+        timeout_s = min(timeout_s + transfer_s(len(body)), most_s)
         exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, timeout_s)
 
         def work() -> Reply:
@@ -111,6 +125,7 @@ class Transport:
                 whole = bytearray()
                 for piece in response.iter_raw():
                     whole += piece
+                    exchange.timeout_s = min(timeout_s + transfer_s(len(whole)), most_s)
                     if len(whole) > REPLY_BYTES_MAX or exchange.is_abandoned:
                         raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
             return Reply(response.status_code, dict(response.headers), bytes(whole))
@@ -194,7 +209,7 @@ class _Exchange(Generic[T]):
             except BaseException as error:  # noqa: BLE001 (raised in the caller)
                 result.set_exception(error)
 
-        ends_at = time.monotonic() + self.timeout_s
+        begun = time.monotonic()
         try:
             in_background(finish)
             with contextlib.suppress(TimeoutError):
@@ -203,9 +218,11 @@ class _Exchange(Generic[T]):
                 if not self._has_sent:
                     self.is_abandoned = True
                     raise self._not_sent(None)
-            with contextlib.suppress(TimeoutError):
-                return result.result(ends_at - time.monotonic())
-            raise NoReplyError(no_answer(self.timeout_s))
+            while True:  # `work` may raise `timeout_s`
+                with contextlib.suppress(TimeoutError):
+                    return result.result(begun + self.timeout_s - time.monotonic())
+                if time.monotonic() >= begun + self.timeout_s:
+                    raise NoReplyError(no_answer(self.timeout_s))
         finally:
             self.is_abandoned = True
 

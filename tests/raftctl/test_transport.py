@@ -17,6 +17,7 @@ from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
 from raftctl.client.proxy import proxy_for
 from raftctl.client.tls import inspect
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from tests.certificates import Authority
 
@@ -128,6 +129,42 @@ def test_the_timeout_covers_a_reply_that_trickles_in(serve, start):
     with pytest.raises(CtlError, match=r"no (answer|connection) in 0\.3 s"):
         send(serve(trickle), timeout_s=0.3)
     over.set()
+
+
+def over_a_narrow_link(serve, method, deadline):
+    """Exchange 4 MiB with a server whose reply ends only after the request timeout and the deadline."""
+    large = b"x" * 4 * 1024 * 1024
+    body, reply = (large, b"") if method == "PUT" else (None, large)
+
+    def slowly(connection):
+        with connection.makefile("rb") as request:
+            while request.readline().strip():
+                pass
+            request.read(len(body or b""))
+        connection.sendall(OK + b"\r\n" + reply)
+        while not end.is_over:
+            end.again(0.05)
+            connection.sendall(b"x")
+
+    transport.load_httpx()
+    deadline.restart()
+    end = Deadline(1.5 * deadline.seconds)
+    http = Http(request_timeout_s=deadline.seconds, deadline=deadline)
+    return http.send(method, f"http://127.0.0.1:{serve(slowly)}/v1/kv/a", body=body)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_a_large_body_outlasts_the_request_timeout_and_a_default_deadline(serve, method):
+    deadline = Deadline(2.0, is_default=True)
+    assert 200 == over_a_narrow_link(serve, method, deadline).status
+    assert not deadline.is_over
+
+
+@pytest.mark.slow
+def test_a_large_body_does_not_outlast_the_operators_deadline(serve):
+    with pytest.raises(CtlError, match="no answer"):
+        over_a_narrow_link(serve, "GET", Deadline(2.0))
 
 
 def test_a_change_is_not_sent_after_its_timeout(serve, monkeypatch):
