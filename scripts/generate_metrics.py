@@ -27,7 +27,7 @@ def example() -> str:
     """Return the metrics of a leader with everything that can be measured."""
     node = FakeNode()
     peer = PeerId(NodeId(2), PEERS[NodeId(2)])
-    target = ReplicationMetrics(peer, log_id(9), 3, ReplicationState.REPLICATE, 1500.0, None)
+    target = ReplicationMetrics(peer, log_id(9), 3, ReplicationState.REPLICATE, 1500.0, None, round_trip_ms=1.0)
     node.raft.change(replication={NodeId(2): target}, last_quorum_acked_ms_ago=5.0, waiting_ms={2: 0.0})
     node.raft.counters.messages[AppendRequest] += 1
     node.raft.counters.reports["leader_elected"] += 1

@@ -7,7 +7,7 @@ import math
 import time
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
@@ -17,6 +17,7 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
+from raft_engine.types.durations import median
 from raft_engine.types.hints import steps_of
 from raft_engine.types.ids import Incarnation, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
@@ -131,6 +132,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         tls=_tls_body(node.tls, metrics.membership.membership),
         waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
         stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
+        sync_ms=UNSET if node.raft is None else _if_measured(median(node.raft.counters.log_syncs.latest_ms)),
         replication=UNSET
         if metrics.replication is None
         else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},
@@ -266,11 +268,17 @@ def _replication_body(target: ReplicationMetrics) -> schema.ReplicationBody:
         incarnation=target.peer.incarnation,
         snapshot_sent_bytes=target.snapshot_sent_bytes,
         snapshot_size_bytes=target.snapshot_size_bytes,
+        round_trip_ms=_if_measured(target.round_trip_ms),
+        round_trip_min_ms=_if_measured(target.round_trip_min_ms),
     )
 
 
 def _alarm_body(alarm: Alarm) -> schema.AlarmBody:
     return schema.AlarmBody(alarm.code, alarm.detail, alarm.hint, alarm.node, alarm.hint_steps or steps_of(alarm.hint))
+
+
+def _if_measured(millis: Millis | None) -> float | UnsetType:
+    return UNSET if millis is None else round(millis, 3)
 
 
 def _rounded(millis: Millis | None) -> float | None:

@@ -78,6 +78,9 @@ class RecoveryBody(msgspec.Struct, frozen=True):
 class ReplicationBody(msgspec.Struct, frozen=True):
     """One member as the leader sees it. `revert_armed_ms_left` is null if the member has no
     permission to revert, or if the permission has no time limit.
+
+    `round_trip_ms` is the median round trip of the last 15 heartbeats, and `round_trip_min_ms` is the
+    shortest. Both are omitted until five were answered, and while the member is unreachable.
     """
 
     matching: LogIdBody | None
@@ -89,6 +92,8 @@ class ReplicationBody(msgspec.Struct, frozen=True):
     incarnation: str
     snapshot_sent_bytes: int
     snapshot_size_bytes: int
+    round_trip_ms: float | UnsetType = UNSET
+    round_trip_min_ms: float | UnsetType = UNSET
 
 
 class RestoringBody(msgspec.Struct, frozen=True):
@@ -431,6 +436,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
             itself, waiting to apply a committed entry also counts.
         stalled_members: The members whose `waiting_ms` has reached `stall_timeout_ms`. A leader that is out of
             service also lists itself.
+        sync_ms: The median time in which the log has written and synced its last 15 batches. The field is
+            omitted until the engine has synced five.
     """
 
     cluster: str
@@ -477,6 +484,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
     waiting_ms: dict[int, int] | UnsetType = UNSET
     stalled_members: tuple[int, ...] | UnsetType = UNSET
+    sync_ms: float | UnsetType = UNSET
 
 
 class ClientBody(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ import asyncio
 import os
 import queue
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.util import find_spec
@@ -24,6 +25,7 @@ from raft_engine.core.commands import AppendEntries
 from raft_engine.runtime.log_worker import LogCommand, perform
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.log.tail import Tail
+from raft_engine.types.durations import Histogram
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import IoId
 
@@ -44,6 +46,7 @@ class DirectLogWorker:
         self._log = log
         self._flushed = flushed
         self._failed = failed
+        self.syncs = Histogram()
         self._loop = asyncio.get_running_loop()
         self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         self._appender = Appender(self._event)
@@ -111,6 +114,7 @@ class DirectLogWorker:
         try:
             if self._tail is not None and self._appender.finish():
                 self._tail.note_durable()
+                self.syncs.add(self._appender.took_ms())
                 self._report()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self._failed(error)
@@ -138,8 +142,10 @@ class DirectLogWorker:
                 batch = self._for_thread.get()
                 if batch is None:
                     return
+                begun = time.perf_counter()
                 perform(self._log, batch)
                 self._log.sync()
+                self.syncs.add((time.perf_counter() - begun) * 1000)
                 tail = self._log.lend_tail()
                 with suppress(RuntimeError):  # the event loop is closed: there is no receiver
                     self._loop.call_soon_threadsafe(self._on_performed, tail)

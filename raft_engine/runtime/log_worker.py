@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import queue
 import threading
+import time
 from collections.abc import Callable, Sequence
 
 from raft_engine.core.commands import AppendEntries, PurgeLog, ResetLog, SaveHardState, TruncateLog
 from raft_engine.runtime.fatal_error import as_fatal
 from raft_engine.storage.interface import LogStorage, SealsLater
+from raft_engine.types.durations import Histogram
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import IoId
 
@@ -30,6 +32,7 @@ class LogWorker:
         self._use(log)
         self._flushed = flushed
         self._failed = failed
+        self.syncs = Histogram()
         self._queue: queue.SimpleQueue[Sequence[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
         self._thread.start()
@@ -55,8 +58,10 @@ class LogWorker:
             while True:
                 batch, more = self._take()
                 if batch:
+                    begun = time.perf_counter()
                     perform(self._log, batch)
                     self._sync()
+                    self.syncs.add((time.perf_counter() - begun) * 1000)
                     self._flushed(batch[-1].io_id)
                     if self._seal is not None and self._queue.empty():
                         self._seal()

@@ -156,6 +156,7 @@ class EngineLoop:
         self._demand = DemandMeter(self.counters, config.tick_interval_ms)
         self._threads = IoThreads(self.fail)
         self._log_worker = self._worker_for(log)
+        self.counters.log_syncs = self._log_worker.syncs
         cache = EntryCache(last_index)
         self.apply_worker = ApplyWorker(
             state_machine=state_machine,

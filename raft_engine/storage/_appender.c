@@ -9,6 +9,7 @@
 #include <semaphore.h>
 #include <stdatomic.h>
 #include <sys/eventfd.h>
+#include <time.h>
 #include <unistd.h>
 
 #define SEAL_BYTES_MAX 64
@@ -32,8 +33,15 @@ typedef struct {
     atomic_int state;
     int is_quiet; /* as the thread that begins writes knows it */
     Write write;
+    double took_ms; /* of the last write with its sync; set before `state` becomes DURABLE */
     PyObject *data; /* keeps `write.data` alive from `begin` to `finish` */
 } Appender;
+
+static double now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1e3 + now.tv_nsec / 1e6;
+}
 
 /* These three return 0 or an errno; `step` is then the one that failed. */
 
@@ -51,6 +59,7 @@ static int write_all(int file, const char *data, size_t size, off_t offset) {
 
 static int perform(Appender *self, const char **step) {
     Write write = self->write;
+    double begun_ms = now_ms();
     *step = "append";
     int error = write_all(write.file, write.data, write.data_bytes, write.offset);
     if (error) return error;
@@ -58,6 +67,7 @@ static int perform(Appender *self, const char **step) {
     while (fdatasync(write.file) < 0) {
         if (errno != EINTR) return errno;
     }
+    self->took_ms = now_ms() - begun_ms;
     if (atomic_exchange(&self->state, DURABLE) == SIGNALS && eventfd_write(self->event, 1) < 0) return errno;
     *step = "seal";
     return write_all(write.file, write.seal, write.seal_bytes, write.offset + write.data_bytes);
@@ -124,6 +134,10 @@ static PyObject *finish(Appender *self, PyObject *Py_UNUSED(none)) {
     Py_RETURN_TRUE;
 }
 
+static PyObject *took_ms(Appender *self, PyObject *Py_UNUSED(none)) {
+    return PyFloat_FromDouble(self->took_ms);
+}
+
 static PyObject *create(PyTypeObject *type, PyObject *arguments, PyObject *Py_UNUSED(keywords)) {
     int event;
     if (!PyArg_ParseTuple(arguments, "i", &event)) return NULL;
@@ -145,6 +159,7 @@ static PyMethodDef methods[] = {
     {"finish", (PyCFunction)finish, METH_NOARGS, NULL},
     {"interrupt", (PyCFunction)wake, METH_NOARGS, NULL},
     {"serve", (PyCFunction)serve, METH_NOARGS, NULL},
+    {"took_ms", (PyCFunction)took_ms, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

@@ -12,6 +12,9 @@ class Appender:
     def finish(self) -> bool:
         """Return True, once, when the data is durable. The next write may begin then."""
 
+    def took_ms(self) -> float:
+        """Return how long it took to write and sync the data that `finish` has just reported."""
+
     def serve(self) -> tuple[str, int] | None:
         """Perform writes in this thread until `interrupt`, or until one fails: then return the step
         (append, sync or seal) and its errno.

@@ -1,7 +1,8 @@
 """Records which threads are using a disk, so that an engine can tell when one of them hangs.
 
 A commit of the database may take many seconds on a healthy disk, above all on a busy machine. So a
-call counts as waiting only while its thread uses almost no CPU time. Writes of the log are not
+call counts as waiting only while its thread uses almost no CPU time, and completes no write. SQLite
+writes between its syncs, so several slow syncs do not add up to one wait. Writes of the log are not
 recorded, because the core measures them at no cost (`core/stalling.py`).
 """
 
@@ -16,6 +17,8 @@ from typing import Any, Final
 
 PROGRESS_S: Final = 0.03
 """A thread has made progress when it has used this much CPU time: 1 % of the default stall timeout."""
+WRITES_EVERY_MS: Final = 250.0
+"""How often the writes of a waiting thread are counted. Counting releases the GIL, so it is not done at each tick."""
 _calls: Final[set[DiskCall]] = set()
 os.register_at_fork(after_in_child=_calls.clear)
 
@@ -33,6 +36,8 @@ class DiskCall:
         self._thread = threading.get_native_id()
         self._cpu_s = float("-inf")
         self._waited_ms = 0.0
+        self._writes: int | None = None
+        self._counted_at_ms = 0.0
 
     def __enter__(self) -> None:
         _calls.add(self)
@@ -55,7 +60,26 @@ class DiskCall:
             cpu_s = time.clock_gettime(~self._thread << 3 | 6)
             if cpu_s >= self._cpu_s + PROGRESS_S:
                 self._cpu_s, self._waited_ms = cpu_s, 0.0
+                self._writes, self._counted_at_ms = None, 0.0
+        if self._waited_ms >= self._counted_at_ms + WRITES_EVERY_MS:
+            self._count_writes()
         return self._waited_ms
+
+    def _count_writes(self) -> None:
+        """If the thread has written since the last count, let its wait begin at that count."""
+        writes = _writes_of(self._thread)
+        if writes is not None and self._writes is not None and writes > self._writes:
+            self._waited_ms -= self._counted_at_ms
+        self._writes, self._counted_at_ms = writes, self._waited_ms
+
+
+def _writes_of(thread: int) -> int | None:
+    """Return how many writes a thread has completed, or None if the system does not say. Source: proc_pid_io(5)."""
+    try:
+        words = Path(f"/proc/self/task/{thread}/io").read_bytes().split()
+        return int(words[words.index(b"syscw:") + 1])
+    except (OSError, ValueError):
+        return None
 
 
 def calls_in(directory: Path) -> list[DiskCall]:

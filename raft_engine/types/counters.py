@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
+from raft_engine.types.durations import Histogram
+
 
 @dataclass(slots=True)
 class Counters:
@@ -35,3 +37,5 @@ class Counters:
     reports: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     """Reported events by their name in the log: `campaign_started`, `leader_elected`,
     `stepped_down`, …"""
+    log_syncs: Histogram = field(default_factory=Histogram)
+    """How long the log took to write and sync each batch."""

@@ -126,3 +126,27 @@ async def test_events_and_messages_are_counted_from_zero_so_that_the_first_one_i
     counted = {name: value for name, value in samples.items() if name.startswith("raft_reports_total")}
     assert {f'raft_reports_total{{event="{event}"}}': "0" for event in events} == counted
     assert samples['raft_messages_sent_total{kind="vote"}'] == "0"
+
+
+async def test_syncs_and_round_trips_are_in_the_metrics_and_the_status(node, client):
+    peer = PeerId(NodeId(2), PEERS[NodeId(2)])
+    target = ReplicationMetrics(
+        peer, log_id(9), 3, ReplicationState.REPLICATE, 1.0, None, round_trip_ms=80.0, round_trip_min_ms=75.0
+    )
+    node.raft.change(replication={NodeId(2): target})
+    for took_ms in [1.0] * 100 + [500.0] * 8 + [9000.0]:
+        node.raft.counters.log_syncs.add(took_ms)
+    samples = await scrape(client)
+    expected = {
+        'raft_log_sync_duration_seconds_bucket{le="0.0005"}': "0",
+        'raft_log_sync_duration_seconds_bucket{le="0.001"}': "100",
+        'raft_log_sync_duration_seconds_bucket{le="8.192"}': "108",
+        'raft_log_sync_duration_seconds_bucket{le="+Inf"}': "109",
+        "raft_log_sync_duration_seconds_count": "109",
+        "raft_log_sync_duration_seconds_sum": "13.1",
+        'raft_replication_round_trip_seconds{target="2"}': "0.08",
+    }
+    assert {name: samples.get(name) for name in expected} == expected
+    status = (await client.get("/v1/status")).json()
+    shown = status["replication"]["2"]
+    assert (status["sync_ms"], shown["round_trip_ms"], shown["round_trip_min_ms"]) == (500, 80, 75)

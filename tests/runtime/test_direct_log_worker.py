@@ -257,3 +257,11 @@ async def test_lone_writes_need_no_tick_to_be_answered(tmp_path, count):
             assert number == (await asyncio.wait_for(asyncio.wrap_future(answer), 50)).result
     finally:
         await services.stop()
+
+
+async def test_each_sync_is_measured_in_python_and_in_c(tmp_path):
+    with Writer(tmp_path) as writer:
+        for index in (1, 2, 3):
+            await writer.do(append(index))
+        assert writer.appends_in_python == 1
+        assert [took_ms > 0 for took_ms in writer.worker.syncs.latest_ms] == [True] * 3

@@ -21,3 +21,10 @@ def test_a_thread_that_computes_is_not_waiting():
     while time.thread_time() < until:
         pass
     assert call.waited_ms(1000) == 0
+
+
+def test_a_wait_begins_anew_with_each_completed_write(tmp_path):
+    call = DiskCall(None)
+    assert [call.waited_ms(1000) for _ in range(3)] == [0, 1000, 2000]
+    (tmp_path / "page").write_bytes(b"1")
+    assert [call.waited_ms(1000) for _ in range(3)] == [1000, 2000, 3000]

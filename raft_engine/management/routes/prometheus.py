@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Container, Iterable, Mapping
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from raft_engine.management.admission import descriptors_max, open_descriptors
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.log_writer import log_writer
+from raft_engine.types.durations import BOUNDS_MS, Histogram
 from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.messages import (
     AppendRequest,
@@ -56,6 +58,13 @@ class _Page:
 
     def counters(self, name: str, text: str, samples: Iterable[Sample]) -> None:
         self._family(name, "counter", text, samples)
+
+    def histogram(self, name: str, text: str, durations: Histogram) -> None:
+        self._family(name, "histogram", text, [])
+        bounds = [*(_number(bound_ms / 1000) for bound_ms in BOUNDS_MS), "+Inf"]
+        totals = list(accumulate(durations.counts))
+        self.lines += [f'{name}_bucket{{le="{bound}"}} {total}' for bound, total in zip(bounds, totals, strict=True)]
+        self.lines += [f"{name}_sum {_number(durations.sum_ms / 1000)}", f"{name}_count {totals[-1]}"]
 
     def _family(self, name: str, kind: str, text: str, samples: Iterable[Sample]) -> None:
         self.lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
@@ -143,6 +152,8 @@ def _members(metrics: RaftMetrics, page: _Page) -> None:
     page.gauges("raft_replication_state", "1 for the current state of replication to the target.", states)
     ages: dict[int, float] = {node: one.last_ack_ms_ago / 1000 for node, one in targets if one.last_ack_ms_ago is not None}
     gauges("raft_replication_ack_seconds_ago", "Time since the target answered.", ages)
+    trips: dict[int, float] = {node: one.round_trip_ms / 1000 for node, one in targets if one.round_trip_ms is not None}
+    gauges("raft_replication_round_trip_seconds", "Median round trip of the last 15 heartbeats to the target.", trips)
     armed: dict[int, float] = {node: one.revert_armed_ms is not None for node, one in targets}
     gauges("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
     waits = {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()}
@@ -213,6 +224,7 @@ def _counters(counters: Counters, page: _Page) -> None:
     counter("apply_batches", "Batches applied.", counters.apply_batches)
     counter("applied_entries", "Entries applied.", counters.applied_entries)
     counter("snapshot_sent_bytes", "Bytes of snapshots sent.", counters.snapshot_bytes_sent)
+    page.histogram("raft_log_sync_duration_seconds", "Time to write and sync one batch of the log.", counters.log_syncs)
     sent = sorted((name, counters.messages.get(kind, 0)) for kind, name in _MESSAGES.items())
     page.counters("raft_messages_sent_total", "Sent messages that carried no entries.", [({"kind": k}, n) for k, n in sent])
     reports = sorted((dict.fromkeys(_EVENTS, 0) | counters.reports).items())
