@@ -7,7 +7,7 @@ RUN python -m venv /opt/raft && RAFT_ENGINE_COMPILED=1 /opt/raft/bin/pip install
 
 FROM python:3.13-slim
 COPY --from=build /opt/raft /opt/raft
-ENV PATH=/opt/raft/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+ENV PATH=/opt/raft/bin:$PATH PYTHONDONTWRITEBYTECODE=1 RAFT_ENGINE_STAY_ON_FULL_DISK=1
 RUN useradd --uid 10001 --no-create-home raft && install -d -o raft -m 700 /var/lib/raft
 USER 10001
 VOLUME /var/lib/raft

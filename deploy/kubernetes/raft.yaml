@@ -83,6 +83,7 @@ spec:
               exec raft-engine serve --exit-on-failure --log-format json --config /run/raft/node.toml
           env:
             - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}  # an image before 0.5.0 would refuse the flag
+            - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
             - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
           ports:
             - {name: management, containerPort: 9101}

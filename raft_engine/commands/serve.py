@@ -43,7 +43,10 @@ def add_options(command: argparse.ArgumentParser) -> None:
     add_option(command, "--log-format", "json writes one object per line (default: text)", default="text", choices=FORMATS)
     text = "serve the HTTP API without starting the engine, so that raftctl rejoin-node can rebuild a damaged log"
     add_flag(command, "--stopped", text)
-    text = "exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up)"
+    text = (
+        "exit with code 10 if the engine fails, so that a service manager restarts the node (by default it stays up); "
+        "with RAFT_ENGINE_STAY_ON_FULL_DISK=1, the node still stays up and retries after a failed read or write"
+    )
     add_flag(command, "--exit-on-failure", text)
     add_flag(
         command,
@@ -187,6 +190,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         settings_file=SettingsFile(options.config),
         ends_on_failure=options.exit_on_failure,
         stays_on_damage=options.stay_on_damage,
+        stays_on_full_disk=os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") == "1",
     )
     loop.add_signal_handler(signal.SIGHUP, node.read_security)
     if had_hangup():  # the files may have changed after they were read

@@ -227,8 +227,8 @@ class Member:
         async with self._lock:
             await self._start()
 
-    async def start_or_stay(self) -> None:
-        """Start the first engine, or go on without one if a rebuild or a later attempt may help.
+    async def start_or_stay(self, *, on_damage: bool = True) -> None:
+        """Start the first engine, or go on without one if a later attempt may help or, with `on_damage`, a rebuild.
 
         Raises:
             RaftError: The node has lost its vote, or the start has failed for another reason.
@@ -236,7 +236,7 @@ class Member:
         try:
             await self.start_raft()
         except RaftError as error:
-            reported = self._report_damage(error)
+            reported = self._report_damage(error) if on_damage else error
             if not (self._cannot_start or may_pass(error)):
                 raise
             await self.stay_stopped()

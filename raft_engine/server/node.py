@@ -133,9 +133,15 @@ class Node:
         loaded_tls: LoadedTls | None,
         *,
         ends_on_failure: bool,
+        stays_on_full_disk: bool = False,
     ) -> None:
         self.data_dir = DataDir(
-            config.data_dir, config.cluster, config.node_id, open_stores=False, snapshots_to_keep=config.snapshots_to_keep
+            config.data_dir,
+            config.cluster,
+            config.node_id,
+            open_stores=False,
+            snapshots_to_keep=config.snapshots_to_keep,
+            may_be_full=stays_on_full_disk,
         )
         self.config = config
         self.cluster = config.cluster
@@ -148,6 +154,8 @@ class Node:
         self.store: KeyValueStore = MemoryStore()
         self.counts = CountsReader(self.data_dir.free_bytes)
         self.has_failed = False
+        self._ends_on_failure = ends_on_failure
+        self._stays_on_full_disk = stays_on_full_disk
         self._scrub: Scrub | None = None
         self._host = host
         host.node = self
@@ -166,7 +174,7 @@ class Node:
             make_state_machine=host.open_state_machine,
             release_state_machine=lambda: self.store.close(),  # noqa: PLW0108 (each engine has its own store)
             started=self._engine_started,
-            on_failure=self._end_as_failed if ends_on_failure else lambda: _collect_cycles(owns_process=ending is not None),
+            on_failure=self._engine_failed,
             forwarded=host.forwarded,
             status=self._status,
             tls=self.tls,
@@ -184,6 +192,7 @@ class Node:
         starts_engine: bool = True,
         ends_on_failure: bool = False,
         stays_on_damage: bool = False,
+        stays_on_full_disk: bool = False,
     ) -> Node:
         """Lock the data directory, start the engine, listen, and begin to form the cluster.
 
@@ -198,6 +207,8 @@ class Node:
                 can be wiped.
             ends_on_failure: End the node when its engine has failed, instead of keeping the endpoint.
             stays_on_damage: Start the endpoint even if damage or a failing disk keeps the engine from starting.
+            stays_on_full_disk: Start and keep the endpoint, even with `ends_on_failure`, while the disk is full
+                or has another error that may pass.
 
         Raises:
             ConfigError: The certificate files or the state machine cannot be used.
@@ -207,10 +218,22 @@ class Node:
         for alarm in config.alarms:  # log these before a start can fail, because without an endpoint only the log shows them
             _log_alarm(alarm)
         loaded_tls = await load_in_thread(config.tls, config.node_id)
-        node = cls(config, host, ending, settings_file, loaded_tls, ends_on_failure=ends_on_failure)
+        node = cls(
+            config,
+            host,
+            ending,
+            settings_file,
+            loaded_tls,
+            ends_on_failure=ends_on_failure,
+            stays_on_full_disk=stays_on_full_disk,
+        )
         try:
-            start = node.member.start_or_stay if stays_on_damage else node.member.start_raft
-            await (start() if starts_engine else node.member.stay_stopped())
+            if not starts_engine:
+                await node.member.stay_stopped()
+            elif stays_on_damage or stays_on_full_disk:
+                await node.member.start_or_stay(on_damage=stays_on_damage)
+            else:
+                await node.member.start_raft()
             await node._listen()
         except BaseException:
             await node.close()
@@ -310,7 +333,11 @@ class Node:
         if (previous := self.member.last_metrics) is not None and previous.term:
             _collect_cycles(owns_process=self._ending is not None)
 
-    def _end_as_failed(self) -> None:
+    def _engine_failed(self) -> None:
+        waits_for_disk = self._stays_on_full_disk and self.member.final_failure() is None
+        if waits_for_disk or not self._ends_on_failure:
+            _collect_cycles(owns_process=self._ending is not None)
+            return
         logger.error("the engine failed, so the process exits (--exit-on-failure)")
         self.has_failed = True
         self.request_shutdown()

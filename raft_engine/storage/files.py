@@ -48,7 +48,8 @@ _ADVICE: Final = {
     errno.EMFILE: f"allow the process more open files (LimitNOFILE=, ulimit -n), {_THEN_WAIT}",
     errno.EACCES: "check owner and mode of the data directory, then start the node again",
 }
-_PASSING: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE)
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
+_PASSING: Final = (*NO_SPACE, errno.EIO, errno.EMFILE, errno.ENFILE)
 
 
 class SyncError(OSError):

@@ -26,7 +26,7 @@ import msgspec
 from raft_engine.errors import Damaged, DirectoryLocked, StorageFailed, WrongDirectory
 from raft_engine.storage import checksummed_json
 from raft_engine.storage.decoding import decoding
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import NO_SPACE, Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT
 from raft_engine.types.bootstrap import BootstrapState
@@ -178,16 +178,17 @@ def open_or_create(directory: Path, cluster: str, node_id: NodeId, files: Files,
     check_belongs(identity, directory, cluster, node_id)
     if not starts and identity.boot_count:
         return identity
-    created_at = files.created_at(directory / HARD_STATE_NAME)
-    identity = msgspec.structs.replace(
-        identity,
-        boot_count=identity.boot_count + 1,
-        hard_state_created_at=created_at,
-        ended_in_order=False,
-        copied=_copied(identity, created_at),
-    )
+    identity = msgspec.structs.replace(as_running(identity, directory, files), boot_count=identity.boot_count + 1)
     save_identity(directory, identity, files)
     return identity
+
+
+def as_running(identity: Identity, directory: Path, files: Files) -> Identity:
+    """Return a stored identity as that of a running node, which knows whether its directory was copied."""
+    created_at = files.created_at(directory / HARD_STATE_NAME)
+    return msgspec.structs.replace(
+        identity, hard_state_created_at=created_at, ended_in_order=False, copied=_copied(identity, created_at)
+    )
 
 
 def new_incarnation(files: Files) -> Incarnation:
@@ -244,8 +245,7 @@ class DirectoryLock:
         self._descriptor = files.open(path, create=True)
         try:
             files.lock(self._descriptor)
-            files.cut(self._descriptor, 0)
-            files.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
+            self._write_pid()
         except BlockingIOError as error:
             holder = files.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
             files.close(self._descriptor)
@@ -258,6 +258,15 @@ class DirectoryLock:
         except BaseException:
             files.close(self._descriptor)
             raise
+
+    def _write_pid(self) -> None:
+        """Name this process in the file, if there is space. Only error messages use that name."""
+        try:
+            self._files.cut(self._descriptor, 0)
+            self._files.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
 
     def check_in_place(self) -> None:
         """Check that the directory is still at its path.

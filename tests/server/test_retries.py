@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from contextlib import contextmanager
+import shutil
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 
 import pytest
 
@@ -16,6 +17,7 @@ from raft_engine.node_config import load_node_config
 from raft_engine.recipes import while_leading
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
+from raft_engine.storage.identity import Copied
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.log_id import LogId
@@ -113,6 +115,57 @@ async def test_a_node_that_stays_starts_when_its_disk_can_be_read(tmp_path, monk
         await until(lambda: node.raft and node.raft.is_leader)
     finally:
         await node.close()
+
+
+@asynccontextmanager
+async def service(files, *, stays=True):
+    config = load_node_config(files.path(1))
+    node = await Node.open(config, KeyValueHost(), asyncio.Event(), ends_on_failure=True, stays_on_full_disk=stays)
+    try:
+        yield node
+    finally:
+        await node.close()
+
+
+async def until_it_leads(node):
+    await until(lambda: node.raft and node.raft.is_leader)
+    await node.raft.barrier()
+
+
+@pytest.mark.parametrize(
+    ("stays", "call", "ends"), [(True, "pwrite", False), (True, "fdatasync", True), (False, "pwrite", True)]
+)
+async def test_a_service_that_stays_on_a_full_disk_ends_only_if_it_cannot_retry(tmp_path, stays, call, ends):
+    async with service(Files(tmp_path, bootstrap=True), stays=stays) as node:
+        await until_it_leads(node)
+        with failing(call, errno.ENOSPC):
+            await fail_a_write(node)
+        await until(lambda: node.has_failed or node.raft)
+        assert node.has_failed == ends
+
+
+@pytest.mark.parametrize("call", ["pwrite", "fsync"])
+async def test_a_start_on_a_full_disk_is_counted_when_there_is_space(tmp_path, call):
+    files = Files(tmp_path, bootstrap=True)
+    async with service(files) as node:
+        await until_it_leads(node)
+    with ExitStack() as full_disk:
+        full_disk.enter_context(failing(call, errno.ENOSPC))
+        async with service(files) as node:
+            assert ("ENOSPC" in node.fatal, node.boot_count) == (True, 1)
+            full_disk.close()
+            await until_it_leads(node)
+            assert (node.boot_count, node.has_failed) == (2, False)
+
+
+async def test_a_copy_is_recognised_on_a_full_disk(tmp_path):
+    files = Files(tmp_path, bootstrap=True)
+    async with service(files) as node:
+        await until_it_leads(node)
+    shutil.copytree(files.directory(1).rename(tmp_path / "original"), files.directory(1))
+    with failing("pwrite", errno.ENOSPC):
+        async with service(files) as node:
+            assert node.data_dir.identity.copied is Copied.MOVED
 
 
 async def test_an_engine_that_starts_while_its_cluster_is_formed_gets_the_first_entry(tmp_path, monkeypatch):

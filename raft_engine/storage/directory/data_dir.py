@@ -27,11 +27,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.deployment import command_line
-from raft_engine.errors import Damaged, StorageError
+from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
 from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, restore, wipe
-from raft_engine.storage.files import Files, disk_errors
+from raft_engine.storage.files import NO_SPACE, Files, disk_errors
 from raft_engine.storage.generations import claim_log
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.hard_state import HardStateFile, read_hard_state
@@ -40,6 +40,8 @@ from raft_engine.storage.identity import (
     Copied,
     DirectoryLock,
     Identity,
+    as_running,
+    load_identity,
     open_or_create,
     save_identity,
 )
@@ -101,6 +103,7 @@ class DataDir:
         open_stores: bool = True,
         starts: bool = True,
         snapshots_to_keep: int = 1,
+        may_be_full: bool = False,
     ) -> None:
         """Lock the directory, read or create the identity, and open the stores.
 
@@ -108,6 +111,8 @@ class DataDir:
             open_stores: With False, the caller opens the stores later. A node whose log is damaged
                 can then still be wiped.
             starts: Whether the node is going to run; see `open_or_create`.
+            may_be_full: Open an existing directory even if its disk has no space to count this start.
+                `name_boot` then counts the start, so it must succeed before an engine runs.
 
         Raises:
             DirectoryLocked: Another process has the directory open.
@@ -127,6 +132,7 @@ class DataDir:
         # identity.
         self._identity_lock = threading.Lock()
         self._is_appending_first = False
+        self._is_start_counted = True
         self._log: SegmentLog | None = None
         self._snapshots: SnapshotFiles | None = None
         with disk_errors("opening the data directory", path), ExitStack() as undo:
@@ -136,10 +142,20 @@ class DataDir:
             self._files.reserve_descriptors()
             finish_replacement(path, self._files)
             self._check_before_identity()
-            self._identity = open_or_create(path, cluster, node_id, self._files, starts=starts)
+            self._identity = self._open_identity(cluster, node_id, may_be_full=may_be_full)
             if open_stores:
                 self.open_stores()
             undo.pop_all()
+
+    def _open_identity(self, cluster: str, node_id: NodeId, *, may_be_full: bool) -> Identity:
+        try:
+            return open_or_create(self.path, cluster, node_id, self._files, starts=self._starts)
+        except OSError as error:
+            stored = load_identity(self.path, self._files) if may_be_full and error.errno in NO_SPACE else None
+            if stored is None:
+                raise
+        self._is_start_counted = False
+        return as_running(stored, self.path, self._files)
 
     @property
     def identity(self) -> Identity:
@@ -173,8 +189,14 @@ class DataDir:
         """Store the name of this start durably, before it is reported to peers."""
         with self._identity_lock:
             identity = self._identity
-            boots = (Boot(identity.boot_count, name), *identity.boots)[:BOOTS_KEPT]
-            self._save_identity(identity, boots=boots)
+            count = identity.boot_count if self._is_start_counted else identity.boot_count + 1
+            try:
+                self._save_identity(identity, boot_count=count, boots=(Boot(count, name), *identity.boots)[:BOOTS_KEPT])
+            except StorageFailed as error:
+                # Some file systems report a full disk only at the sync. The next attempt writes the whole file anew.
+                error.may_pass |= error.error_name in {"ENOSPC", "EDQUOT"}
+                raise
+            self._is_start_counted = True
 
     def keep_known_boots(
         self,
