@@ -56,6 +56,7 @@ Source: sqlite.org/cksumvfs.html; docs/internals/design.md.
 from __future__ import annotations
 
 import errno
+import os
 import threading
 from contextlib import closing
 from functools import cache
@@ -113,6 +114,8 @@ refused in the same way as a write that the disk refused.
 """
 _PATH_BYTES_MAX: Final = 1016
 """The checksum VFS takes paths of 1,024 bytes, and SQLite reserves 8 of them for a suffix."""
+_NEW_FILE_BYTES: Final = 1024 * 1024
+"""With less free space, a file system such as XFS may refuse even an empty file."""
 _SYSTEM: Final = apsw.VFS("raft-engine-errno", "unix")
 """This VFS opens no file. Its `xGetLastError` returns the `errno` of the calling thread."""
 _loading: Final = threading.Lock()
@@ -208,12 +211,25 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
         raise damaged_database(f"{doing}: a page is altered: its checksum does not match", path) from error
     if name.startswith(_OF_DAMAGE) or isinstance(error, UnicodeDecodeError):
         raise damaged_database(f"{doing}: SQLite reports: {error}", path) from error
+    if name.startswith("SQLITE_CANTOPEN") and _is_too_full_for_a_file(path.parent):
+        message = f"{doing} failed with {name}: the disk has no space for a new file ({path})"
+        raise StorageFailed(message, error_name="SQLITE_FULL", hint=NO_SPACE_ADVICE) from error
     advice = next(
         (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
     )
     if name.startswith("SQLITE_CANTOPEN") and len(bytes(path.resolve())) > _PATH_BYTES_MAX:
         advice = f"move the data directory: SQLite opens no file whose path is longer than {_PATH_BYTES_MAX} bytes"
     raise StorageFailed(f"{doing} failed with {name}: {error} ({path})", error_name=name, hint=advice) from error
+
+
+def _is_too_full_for_a_file(directory: Path) -> bool:
+    """Return whether a lack of blocks or inodes explains why SQLite, which reports no reason, could not create a file."""
+    try:
+        disk = os.statvfs(directory)
+    except OSError:
+        return False
+    lacks_inodes = disk.f_files > 0 and disk.f_favail == 0
+    return (lacks_inodes or disk.f_bavail * disk.f_frsize < _NEW_FILE_BYTES) and not disk.f_flag & os.ST_RDONLY
 
 
 def is_failed_read(error: Exception) -> bool:
