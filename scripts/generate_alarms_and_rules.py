@@ -13,7 +13,13 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final
 
-from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
+from raftctl.checks import (
+    doctor_cluster_rules,
+    doctor_node_rules,
+    doctor_settings_rules,
+    doctor_speed_rules,
+    doctor_tls_rules,
+)
 from raftctl.checks.doctor import title_of
 from raftctl.checks.etcd import doctor as etcd_doctor
 from scripts.generated_blocks import filled, table
@@ -22,7 +28,7 @@ from scripts.source_names import calls, names_of
 ALARMS: Final = Path("docs/alarms.md")
 RULES: Final = Path("docs/rules.md")
 SOMETIMES: Final = "in some cases"
-_OWN_DOCTORS: Final = (doctor_cluster_rules, doctor_tls_rules, doctor_settings_rules, doctor_node_rules)
+_OWN_DOCTORS: Final = (doctor_cluster_rules, doctor_tls_rules, doctor_settings_rules, doctor_node_rules, doctor_speed_rules)
 _CONSTRUCTORS: Final = ("finding", "unknown", "warning", "Finding")
 
 

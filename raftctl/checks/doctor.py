@@ -11,7 +11,13 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
+from raftctl.checks import (
+    doctor_cluster_rules,
+    doctor_node_rules,
+    doctor_settings_rules,
+    doctor_speed_rules,
+    doctor_tls_rules,
+)
 from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
@@ -45,6 +51,7 @@ def examine(facts: DoctorInput) -> Report:
         **doctor_tls_rules.RULES,
         **doctor_settings_rules.RULES,
         **doctor_node_rules.RULES,
+        **doctor_speed_rules.RULES,
     }
     if facts.now.is_etcd:
         rules = etcd_rules.RULES

@@ -93,6 +93,8 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
     revert_armed_ms_left: float | None = None
     snapshot_sent_bytes: int = 0
     snapshot_size_bytes: int = 0
+    round_trip_ms: float | None = None
+    round_trip_min_ms: float | None = None
 
     @property
     def is_measured(self) -> bool:
@@ -247,6 +249,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     replication: dict[int, Replication] | None = None
     waiting_ms: dict[int, float] = {}
     stalled_members: tuple[int, ...] = ()
+    sync_ms: float | None = None
     etcd: EtcdStatus | None = None
     continues: dict[str, LogId | None] = {}
     run: RunSummary | None = None

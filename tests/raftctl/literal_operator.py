@@ -167,13 +167,18 @@ class Operator:
 
     def repair(self, node: int, _found: re.Match[str]) -> bool:
         """Disk and network of a node work again."""
-        self.world.nodes[node] |= {"fatal": None, "free_bytes": 10**11}
+        self.world.nodes[node] |= {"fatal": None, "free_bytes": 10**11, "sync_ms": 1.0}
         self.world.lead(1, self.world.nodes[1]["term"])
         return True
 
     def take_faster_disk(self, node: int, _found: re.Match[str]) -> bool:
         self.world.nodes[node]["applied"] = self.world.nodes[node]["committed"]
         return False
+
+    def set_timeout(self, _node: int, found: re.Match[str]) -> bool:
+        for own in self.world.settings.values():
+            own["settings"]["raft.election_timeout_min_ms"] = int(found[1])
+        return True
 
     def set_clocks(self, node: int, _found: re.Match[str]) -> bool:
         self.world.ahead_s = {other: ahead for other, ahead in self.world.ahead_s.items() if node not in {0, other}}
@@ -276,6 +281,8 @@ BY_HAND = {
     "^start its process": Operator.start,
     "^stop its process": Operator.stop,
     "^fix the cause|^free disk space|check (its|the|the node's) (network )?(disk|links?)": Operator.repair,
+    "^give it a disk": Operator.repair,
+    r"^set election_timeout_min_ms = (\d+)": Operator.set_timeout,
     "^synchronise": Operator.set_clocks,
     "^use https": Operator.use_https,
     "otherwise use version": Operator.take_other_raftctl,

@@ -10,7 +10,13 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
+from raftctl.checks import (
+    doctor_cluster_rules,
+    doctor_node_rules,
+    doctor_settings_rules,
+    doctor_speed_rules,
+    doctor_tls_rules,
+)
 from raftctl.client import event_watch
 from raftctl.commands import doctor as command
 from raftctl.config.known_clusters import KnownCluster, remember
@@ -260,6 +266,11 @@ def typed(world: World, *nodes: int) -> None:
     world.options = [word for node in nodes for word in ("-e", url(node))]
 
 
+def far_away(world):
+    world.settings = {node: {"settings": {"raft.election_timeout_min_ms": 150}} for node in world.nodes}
+    world.target(3)["round_trip_min_ms"] = 80.0
+
+
 CASES = {
     "leader": {
         "none": lambda w: w.lead(None),
@@ -370,6 +381,8 @@ CASES = {
         "a drained node": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
     },
     "disk": {"full": lambda w: w.nodes[2].update(free_bytes=10**6, purged=log_id(50))},
+    "slow-disk": {"of a follower": lambda w: w.nodes[2].update(sync_ms=500.0)},
+    "slow-link": {"another region": far_away},
     "retired": {"after a rejoin": lambda w: w.retired.update({2: [{"name": "retired-1", "size_bytes": 2048}]})},
 }
 """Per rule: what it is for."""
@@ -384,6 +397,7 @@ def test_every_rule_has_a_case():
         *doctor_tls_rules.RULES,
         *doctor_settings_rules.RULES,
         *doctor_node_rules.RULES,
+        *doctor_speed_rules.RULES,
     } == CASES.keys()
 
 

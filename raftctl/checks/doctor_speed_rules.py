@@ -1,0 +1,95 @@
+"""Rules of `raftctl doctor` about disks and links that work, but are slow.
+
+A slow cluster is not a broken one, so every finding is `info`, and changes no exit code.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from raft_engine.common.limits import LAG_MAX
+from raftctl.advice import Advice, Command
+from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Flow
+from raftctl.text import human_ms
+
+SYNC_MS_ADVISED: Final = 10
+SYNC_MS_SLOW: Final = 100
+ROUND_TRIPS_PER_TIMEOUT: Final = 10
+"""Source: Raft paper 5.6."""
+SYNCS_PER_TIMEOUT: Final = 3
+"""A voter may have to finish one sync, and store the new term in another, before it stores its vote."""
+_HEADROOM: Final = 1.2
+"""With this margin, the advised timeout is still enough at the next measurement."""
+_STEP_MS: Final = 100
+
+
+def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
+    syncs_ms = {status.node_id: status.sync_ms for status in facts.now.statuses if status.sync_ms is not None}
+    for node, sync_ms in syncs_ms.items():
+        if sync_ms < SYNC_MS_SLOW:
+            continue
+        evidence = f"its latest syncs of the log took about {human_ms(sync_ms)} each"
+        fix = Advice(f"give it a disk that syncs in under {SYNC_MS_ADVISED} ms, or raise the IOPS of its volume")
+        if facts.now.leads(node):
+            evidence += ", and every write waits for the leader's sync"
+            fix = Advice(fix, _relief_for_leader(facts, syncs_ms))
+        yield Diagnosis(Severity.INFO, evidence, fix, node=node)
+
+
+def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Advice:
+    """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
+    voters_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
+    drained = {status.node_id for status in facts.now.statuses if not status.runtime_config.enable_elect}
+    fast = [node for node in _current_voters(facts.now) if voters_ms.get(node, math.inf) < SYNC_MS_SLOW]
+    if successors := [node for node in fast if node not in drained]:
+        return Advice("until then", Command("trigger transfer-leader", to=min(successors, key=voters_ms.__getitem__)))
+    needed_ms = SYNCS_PER_TIMEOUT * max(voters_ms.values(), default=0.0)
+    return _longer_timeouts(needed_ms).under("if the disks stay slow") if _timeout_ms(facts) < needed_ms else Advice()
+
+
+def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report timeouts that are too short for the farthest voter. The shortest round trip is used, because load adds to the others."""
+    trips_ms = {node: facts.now.targets[node].round_trip_min_ms or 0.0 for node in _current_voters(facts.now)}
+    if not trips_ms:
+        return
+    farthest = max(trips_ms, key=trips_ms.__getitem__)
+    needed_ms = ROUND_TRIPS_PER_TIMEOUT * trips_ms[farthest]
+    if (timeout_ms := _timeout_ms(facts)) < needed_ms:
+        evidence = (
+            f"a round trip from the leader to node {farthest} takes {human_ms(trips_ms[farthest])}, "
+            f"so the election timeout of {human_ms(timeout_ms)} is too short"
+        )
+        yield Diagnosis(Severity.INFO, evidence, _longer_timeouts(needed_ms))
+
+
+def _current_voters(observed: Observation) -> list[int]:
+    """Return the voters that keep up with the leader. Heartbeats to any other voter wait behind the data that it lacks."""
+    return [
+        node
+        for node, target in observed.targets.items()
+        if node in observed.membership.voters
+        and observed.is_up(node)
+        and target.state == Flow.REPLICATE
+        and target.lag <= LAG_MAX
+    ]
+
+
+def _timeout_ms(facts: DoctorInput) -> float:
+    """Return the shortest election timeout of any voter, or infinity if no voter has reported its settings."""
+    known = [one for node, one in facts.settings.items() if one is not None and node in facts.now.membership.voters]
+    values = [one.settings.get("raft.election_timeout_min_ms") for one in known]
+    return min((value for value in values if isinstance(value, int)), default=math.inf)
+
+
+def _longer_timeouts(needed_ms: float) -> Advice:
+    """Return the settings to change. The heartbeat interval stays, because nodes that have not restarted yet rely on it."""
+    shortest_ms = math.ceil(needed_ms * _HEADROOM / _STEP_MS) * _STEP_MS
+    values = f"election_timeout_min_ms = {shortest_ms} and election_timeout_max_ms = {2 * shortest_ms}"
+    return Advice(f"set {values} under [raft] in every node.toml", "then", Command("rolling-restart"))
+
+
+RULES: Final[Mapping[str, Rule]] = {"slow-disk": _slow_disk, "slow-link": _slow_link}
