@@ -13,6 +13,7 @@ Each seed selects three to seven nodes, some settings, and some of these faults:
   ENOSPC, fail syncs, slow down, corrupt data, or return to an older image.
 - Stalls: For many seconds, a disk hangs, one or all disks take seconds for each call, or a node's links
   drop large packets.
+- Slowness: Every sync takes hundreds of milliseconds, and links are long or have a limited rate.
 - Clocks: Clocks run fast or slow, or jump. The time of day also jumps backwards.
 - Operators: Operators start elections, transfers, snapshots, purges and membership changes. They wipe
   nodes and lose directories.
@@ -21,8 +22,9 @@ Each seed selects three to seven nodes, some settings, and some of these faults:
 
 `--profile copies` enables the faults under "Copies". In those runs, nodes exchange the history of their
 starts, as they do over TCP. With `--profile points`, all or most nodes keep their state in a file on
-the simulated disk and take checkpoint snapshots. `--profile stalls` enables those under "Stalls".
-`--profile mixed` uses `rejoins`, `copies` and `stalls` for one seed in ten each, and `points` for two.
+the simulated disk and take checkpoint snapshots. `--profile stalls` enables those under "Stalls", and
+`--profile slow` those under "Slowness". `--profile mixed` uses `rejoins`, `copies`, `stalls` and `slow`
+for one seed in ten each, and `points` for two.
 """
 
 from __future__ import annotations
@@ -220,11 +222,38 @@ def stalls_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(profile.nodes, 0, replace(CALM, stalls_per_s=1.0, writes_per_s=20.0, **rates), config)
 
 
-def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
-    """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, copies or
-    checkpoints, which are rare or absent otherwise.
+def slow_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile with lasting slowness. A third of the seeds add it to their ordinary
+    faults, to test safety. The others have no other fault and the default timers, to test progress.
     """
-    special = {0: rejoin_profile_of, 3: stalls_profile_of, 5: copies_profile_of, 7: points_profile_of, 8: points_profile_of}
+    profile = profile_of(seed, nodes)
+    if seed % 3 == 0:
+        return replace(profile, faults=replace(profile.faults, slowdowns_per_s=1.0))
+    chance = _stream("slow weather", seed)
+    config = Config(
+        enable_pre_vote=profile.config.enable_pre_vote,
+        max_payload_entries=chance.choice([3, 7, 300]),
+        snapshot_logs_since_last=chance.choice([0, 10, 60]),
+        max_in_snapshot_log_to_keep=2,
+        snapshot_max_chunk_size_bytes=chance.choice([500, 4000]),
+        install_snapshot_timeout_ms=chance.choice([200, 2000]),
+    )
+    faults = replace(CALM, slowdowns_per_s=1.0, delay_ms_max=3.0, durable_share=chance.choice([0.0, 1.0]))
+    return FaultProfile(profile.nodes, 0, faults, config)
+
+
+def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, slowness,
+    copies or checkpoints, which are rare or absent otherwise.
+    """
+    special = {
+        0: rejoin_profile_of,
+        3: stalls_profile_of,
+        5: copies_profile_of,
+        7: points_profile_of,
+        8: points_profile_of,
+        9: slow_profile_of,
+    }
     return special.get(seed % 10, profile_of)(seed, nodes)
 
 
@@ -234,6 +263,7 @@ FAULT_PROFILES = {
     "copies": copies_profile_of,
     "points": points_profile_of,
     "stalls": stalls_profile_of,
+    "slow": slow_profile_of,
     "mixed": mixed_profile_of,
 }
 """The values of `--profile`."""

@@ -50,7 +50,7 @@ was seen.
 """
 
 
-SIMULATED = {"seeds": "any", "copies": "copies", "points": "points", "stalls": "stalls"}
+SIMULATED = {"seeds": "any", "copies": "copies", "points": "points", "stalls": "stalls", "slow": "slow"}
 """What names the simulator as the finder of a bug, and the fault profile in which it runs."""
 
 

@@ -57,6 +57,14 @@ def test_writes_resume_while_disks_hang_and_large_packets_are_lost(seed):
     assert simulate(seed, 15.0, profile="stalls").acknowledged
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_slow_disks_and_narrow_links_only_slow_a_cluster_down(seed):
+    counts = simulate(seed, 15.0, profile="slow").chaos.counts
+    assert counts["slow_election"] + counts["narrow_link"]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_stale(seed):

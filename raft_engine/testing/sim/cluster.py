@@ -240,4 +240,4 @@ class SimCluster(ABC):
             is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
             if is_large and (way := (node.node_id, target.node_id)) not in self.network.cut:
                 self.at(BLOCKED_MS, self.network.close([way]))
-        self.network.send(self.faults, node.node_id, target.node_id, arrive)
+        self.network.send(self.faults, node.node_id, target.node_id, arrive, message)

@@ -30,6 +30,9 @@ PROMISES: Final = {
     "lease exclusivity": "no node may serve lease reads once a later leader has committed an entry",
     "client history": "the answers to clients fit one register for each key, in real time",
     "no lost write": "an acknowledged write is never lost",
+    "a leader emerges": "an election ends although disks are slow and links are long",
+    "a follower catches up": "a follower gets the entries that it has missed, although its link is narrow",
+    "bytes in proportion": "unless messages are lost, a follower is sent each entry once, and at most one snapshot",
     "progress": "after all faults are repaired, writes succeed, every node returns, and all nodes agree",
 }
 """The guarantees that the simulator checks: the name at the start of a message, and its meaning."""

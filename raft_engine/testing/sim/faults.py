@@ -34,7 +34,9 @@ COPY_KINDS: Final = ("copied_directory", "copied_cluster", "clone", "undone_wipe
 """What operators do to directories and machines (`sim/copies`)."""
 STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_packet_loss")
 """The faults of `sim/stalls`. They share the stream of the first."""
-COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS)
+SLOW_KINDS: Final = ("slow_election", "narrow_link")
+"""The faults of `sim/slowness`. They share the stream of the first."""
+COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS)
 """These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
@@ -140,6 +142,10 @@ class Faults:
     stalls_per_s: float = 0.0
     """For many seconds, a disk hangs, disks take seconds for each call, or a node's links drop large
     packets. Writes must resume meanwhile, so other faults should be rare.
+    """
+    slowdowns_per_s: float = 0.0
+    """Disks and links stay slow until a dead leader is replaced, or until a follower has caught up. In
+    a run without other faults, that must happen in time and without repeated data.
     """
 
     @property

@@ -45,6 +45,7 @@ from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
+from raft_engine.testing.sim.slowness import Slowness
 from raft_engine.testing.sim.stalls import Stalls
 from raft_engine.types.ids import LogIndex, NodeId
 
@@ -97,6 +98,7 @@ class Nemesis:
             *self._copies.plan(self.may_be_put_back),
             ("no_descriptors", faults.starvations_per_s, self._starve),
             ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
+            ("slow_election", faults.slowdowns_per_s, Slowness(self._simulation).begin),
         ]
         for name, rate, action in plan:
             self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))

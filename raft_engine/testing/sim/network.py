@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from raft_engine.testing.sim.faults import Chaos, Direction, Faults, link_slot
+from raft_engine.testing.sim.wire import Wire
 from raft_engine.types.ids import NodeId
+from raft_engine.types.messages import Message
 
 LATE_MS_MAX = 2000.0
 
@@ -31,17 +33,22 @@ class SimNetwork:
     def __init__(self, chaos: Chaos, clock: Callable[[], float], at: Callable[[float, Callable[[], None]], None]) -> None:
         self.cut: Counter[tuple[NodeId, NodeId]] = Counter()
         """Directions in which no message passes, with the number of faults that block them."""
+        self.wires: dict[tuple[NodeId, NodeId], Wire] = {}
+        """Directions that are long or narrow."""
         self._chaos = chaos
         self._clock = clock
         self._at = at
         self._links: dict[tuple[NodeId, NodeId], _Link] = {}
 
-    def send(self, faults: Faults, sender: NodeId, receiver: NodeId, arrive: Callable[[], None]) -> None:
+    def send(
+        self, faults: Faults, sender: NodeId, receiver: NodeId, arrive: Callable[[], None], message: Message | None = None
+    ) -> None:
         """Call `arrive` when the message arrives: never, once or twice."""
         if (sender, receiver) in self.cut:
             return
         link = self._link(sender, receiver)
-        delay = link.chance.random() ** 3 * faults.delay_ms_max
+        wire = self.wires.get((sender, receiver))
+        delay = link.chance.random() ** 3 * faults.delay_ms_max if wire is None else wire.carry(message, self._clock())
         if not self._chaos.is_over:
             roll = link.chance.random()
             if roll < faults.drop:

@@ -212,6 +212,8 @@ class SimNode:
         self.drops_large_until = self.stalled_until = 0.0
         self.stall_ms = 0.0
         """How much longer each disk call takes, until `stalled_until`."""
+        self.sync_ms = 0.0
+        """How much longer each sync of the log takes (`sim/slowness`)."""
         self.slowness = 1.0
         """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
         self.dice = simulation.chaos.stream(f"node {node_id}" + f" clone {clone}" * bool(clone))
@@ -642,7 +644,7 @@ class _LogWorker(LogWorker):
     def _begin(self) -> None:
         batch, self._waiting = self._waiting, []
         perform(self._log, batch)
-        self._node.later(self._node.disk_delay(), lambda: self._finish(batch[-1].io_id))
+        self._node.later(self._node.disk_delay() + self._node.sync_ms, lambda: self._finish(batch[-1].io_id))
 
     def _finish(self, io_id: IoId) -> None:
         node = self._node

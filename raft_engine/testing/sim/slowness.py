@@ -1,0 +1,132 @@
+"""Disks and links that stay slow, and the checks that the cluster only slows down.
+
+One episode happens at a time, and it lasts until its goal is reached. So the end of the slowness cannot
+hide a cluster that has only waited. Other faults may rightly delay that goal or cause repeated
+messages. In a run that has any, an overdue episode just ends.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from itertools import permutations
+from typing import Final
+
+from raft_engine.core.quorum import has_quorum
+from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.faults import SLOW_KINDS
+from raft_engine.testing.sim.node import SimNode
+from raft_engine.testing.sim.wire import Wire
+
+SYNC_MS: Final = (200.0, 600.0)
+LATENCIES_MS: Final = (1.0, 40.0, 125.0)
+"""The times that a message may take in one direction."""
+ELECTION_MS: Final = 10_000.0
+"""How long it may take until a new leader has committed an entry."""
+ELECTION_WITHOUT_PRE_VOTE_MS: Final = 30_000.0
+"""Without pre-votes, each voter may depose a new leader before it has learned to wait."""
+ABSENCE_MS: Final = 3000.0
+CATCH_UP_MS: Final = 8000.0
+"""How long a follower may go without new data while it catches up."""
+BYTES_FACTOR: Final = 1.3
+CHECK_EVERY_MS: Final = 100.0
+
+
+class Slowness:
+    """Lets a cluster elect on slow disks and long links, or lets a follower catch up over a narrow link."""
+
+    def __init__(self, simulation: SimCluster) -> None:
+        self._simulation = simulation
+        self._is_running = False
+
+    def begin(self, serial: int, dice: random.Random) -> None:
+        leader = self._simulation.leader()
+        if self._is_running or leader is None or not leader.may_crash:
+            return
+        followers = [node for node in self._simulation.nodes.values() if node is not leader and node.may_crash]
+        followers = [node for node in followers if leader.state.membership.is_member(node.me)]
+        if not has_quorum(leader.state.membership.configs, {node.me for node in followers}):
+            return
+        self._is_running = True
+        if dice.choice(SLOW_KINDS) == "slow_election":
+            self._elect(serial, dice, leader)
+        else:
+            self._fall_behind(serial, dice, leader, dice.choice(followers))
+
+    def _elect(self, serial: int, dice: random.Random, leader: SimNode) -> None:
+        """Slow down disks and links, and kill the leader."""
+        simulation = self._simulation
+        latency_ms = dice.choice(LATENCIES_MS)
+        share = dice.choice([0.0, 0.5, 0.5, 1.0])
+        slow = [node for node in simulation.nodes.values() if dice.random() < share]
+        slow_ids = [node.node_id for node in slow]
+        simulation.note_fault(serial, "slow_election", leader.me, f", links of {latency_ms:.0f} ms, slow disks: ", slow_ids)
+        for node in slow:
+            node.sync_ms = dice.uniform(*SYNC_MS)
+        simulation.network.wires = {way: Wire(latency_ms) for way in permutations(simulation.nodes, 2)}
+        term = leader.state.term
+        allowed_ms = ELECTION_MS if simulation.config.enable_pre_vote else ELECTION_WITHOUT_PRE_VOTE_MS
+        deadline = simulation.now + allowed_ms
+        simulation.crash(leader, power=False)
+
+        def is_over() -> bool:
+            if simulation.now > deadline:
+                self._fail(f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms")
+                return True
+            return bool(simulation.committed) and simulation.committed[-1].term > term
+
+        self._end_when(is_over, leader)
+
+    def _fall_behind(self, serial: int, dice: random.Random, leader: SimNode, follower: SimNode) -> None:
+        """Stop a follower for a while."""
+        simulation = self._simulation
+        simulation.note_fault(serial, "narrow_link", follower.me)
+        simulation.crash(follower, power=False)
+        had = len(simulation.committed)
+        simulation.at(ABSENCE_MS, lambda: self._catch_up(dice, leader, follower, had))
+
+    def _catch_up(self, dice: random.Random, leader: SimNode, follower: SimNode, had: int) -> None:
+        """Start the follower behind a link that is only a few times as fast as the clients."""
+        simulation = self._simulation
+        missed_bytes = sum(len(entry.record) for entry in simulation.committed[had:])
+        wire = Wire(dice.choice(LATENCIES_MS), max(1.0, missed_bytes / ABSENCE_MS) * dice.uniform(2.0, 4.0))
+        wire.news_at = simulation.now
+        simulation.network.wires = {
+            (leader.node_id, follower.node_id): wire,
+            (follower.node_id, leader.node_id): Wire(wire.latency_ms),
+        }
+        if dice.random() < 0.3:
+            follower.sync_ms = dice.uniform(*SYNC_MS)
+        simulation.restart(follower)
+        leadership = leader.leading
+        goal = len(simulation.committed)
+
+        def is_over() -> bool:
+            if leadership is None or leader.leading is not leadership or follower.me not in leadership.progress:
+                return True  # without pre-votes, a follower that waits for a request may depose the leader
+            if wire.sent_bytes > BYTES_FACTOR * wire.needed_bytes:
+                self._fail(f"bytes in proportion: {follower.me} was sent {wire.sent_bytes} bytes for {wire.needed_bytes}")
+                return True
+            if simulation.now > wire.news_at + CATCH_UP_MS:
+                self._fail(f"a follower catches up: {follower.me} has received nothing new for {CATCH_UP_MS:.0f} ms")
+                return True
+            progress = leadership.progress[follower.me]
+            return progress.matching >= goal and progress.snapshot is None and progress.next > leader.state.log.last.index
+
+        self._end_when(is_over, follower)
+
+    def _fail(self, what: str) -> None:
+        if all(fault.kind in SLOW_KINDS for fault in self._simulation.chaos.happened):
+            self._simulation.violated(what)
+
+    def _end_when(self, is_over: Callable[[], bool], stopped: SimNode) -> None:
+        """Make everything fast again, and start the stopped node, once the episode is over."""
+        simulation = self._simulation
+        if not (simulation.chaos.is_over or is_over()):
+            simulation.at(CHECK_EVERY_MS, lambda: self._end_when(is_over, stopped))
+            return
+        simulation.network.wires = {}
+        for node in simulation.nodes.values():
+            node.sync_ms = 0.0
+        simulation.restart(stopped)
+        self._is_running = False

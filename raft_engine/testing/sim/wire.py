@@ -1,0 +1,48 @@
+"""One direction of a link with a fixed latency and a limited rate, which keeps messages in order."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from raft_engine.types.log_id import LogId
+from raft_engine.types.messages import AppendRequest, Message, SnapshotChunk
+
+
+@dataclass(slots=True)
+class Wire:
+    """Queues messages behind each other. Only the bytes of entries and snapshots take time and are counted."""
+
+    latency_ms: float
+    bytes_per_ms: float = math.inf
+    sent_bytes: int = 0
+    needed_bytes: int = 0
+    """The bytes that had to be sent: each entry once, and one snapshot."""
+    news_at: float = 0.0
+    """When the last of the needed bytes arrives."""
+    _free_at: float = 0.0
+    _entries: set[LogId] = field(default_factory=set)
+    _snapshot_bytes: int = 0
+
+    def carry(self, message: Message | None, now: float) -> float:
+        """Return how long `message` takes to arrive. None stands for a message outside of Raft."""
+        size, new = self._measure(message)
+        self.sent_bytes += size
+        self.needed_bytes += new
+        # The microsecond keeps rounding errors from reordering empty messages.
+        self._free_at = max(self._free_at, now) + size / self.bytes_per_ms + 0.001
+        if new:
+            self.news_at = self._free_at + self.latency_ms
+        return self._free_at + self.latency_ms - now
+
+    def _measure(self, message: Message | None) -> tuple[int, int]:
+        """Return the bytes of data in `message`, and how many of them were not sent before."""
+        if isinstance(message, SnapshotChunk):
+            new = max(0, message.offset + len(message.data) - self._snapshot_bytes)
+            self._snapshot_bytes += new
+            return len(message.data), new
+        if isinstance(message, AppendRequest):
+            new = sum(len(entry.record) for entry in message.entries if entry.log_id not in self._entries)
+            self._entries.update(entry.log_id for entry in message.entries)
+            return sum(len(entry.record) for entry in message.entries), new
+        return 0, 0
