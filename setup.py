@@ -74,6 +74,7 @@ COMPILED = (
     "raft_engine/runtime/loop.py",
     "raft_engine/runtime/peer_sender.py",
     "raft_engine/runtime/replication_linger.py",
+    "raft_engine/runtime/request_sizing.py",
     "raft_engine/runtime/ticker.py",
     "raft_engine/runtime/tickets.py",
     "raft_engine/runtime/waiting_writes.py",

@@ -55,7 +55,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     max_payload_entries: int = 300
     """The most entries in one append request."""
     max_payload_bytes: int = 1024 * 1024
-    """The most bytes of entries in one append request. A single larger entry is still sent."""
+    """The most bytes of entries in one append request. A single larger entry is still sent. Requests
+    over a narrow link are smaller.
+    """
     max_inflight_requests: int = 64
     """The most unanswered append requests to one node."""
     max_append_entries: int = 4096
@@ -86,8 +88,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     snapshot_max_chunk_size_bytes: int = 1024 * 1024
     """The most bytes of a snapshot in one message."""
     install_snapshot_timeout_ms: int = 2000
-    """If a snapshot chunk gets no answer within this time, the leader sends again from the offset
-    that the receiver has reached.
+    """If a snapshot chunk gets no answer within this time, the leader asks the receiver how much it
+    has. The chunk is sent again only if it was lost.
     """
     snapshot_send_bytes_per_s: int = 0
     """The average rate at which snapshots are sent to one node, in bytes per second. 0 means no limit."""
@@ -97,7 +99,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """
     max_in_snapshot_log_bytes_to_keep: int = 64 * 1024 * 1024
     """The size limit for kept entries that the snapshot covers. If the snapshot is larger, its size
-    is the limit.
+    is the limit. Within it, a leader also keeps the entries for a node that receives a snapshot or catches up.
     """
     purge_batch_size: int = 1
     """The smallest number of entries that a purge removes."""

@@ -23,6 +23,8 @@ class CandidateState:
     deadline: Millis
     is_requested: bool = False
     """Whether an operator has requested this election."""
+    has_yielded: bool = False
+    """Whether the round was prolonged, so that a rival of the same term begins the next round."""
     ask_at: Millis | None = None
     """When to send the requests, or None if they have been sent. A candidate whose own promise to a
     leader is still valid sends the requests when that lease ends.

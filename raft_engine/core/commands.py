@@ -81,6 +81,9 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
     Entries beyond a byte limit are sent as several requests in order, all of this session, each
     with its own `prev`; only the first request has `check`. `may_wait` means that faster nodes make
     the quorum, so the request may be delayed.
+
+    An empty range asks the target to acknowledge the entries that were sent to it. That request must
+    not name entries that still wait to be sent.
     """
 
     target: PeerId
@@ -96,7 +99,8 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
 
 class SendSnapshotChunk(msgspec.Struct, frozen=True):
     """Read the next chunk of the newest snapshot and send it to `target`. If `offset` > 0, the
-    chunk comes from the same snapshot as the previous chunks.
+    chunk comes from the same snapshot as the previous chunks. With `first_byte_only`, the chunk was
+    sent before and its answer is overdue.
     """
 
     target: PeerId
@@ -105,6 +109,7 @@ class SendSnapshotChunk(msgspec.Struct, frozen=True):
     round: int
     meta: SnapshotMeta
     offset: int
+    first_byte_only: bool = False
 
 
 class SetPeers(msgspec.Struct, frozen=True):

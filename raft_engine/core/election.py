@@ -24,6 +24,8 @@ Rules:
    ended: the leader that this configuration removes may serve reads until then.
 9. A new leader appends an entry of its term at once, and serves no request until that entry is
    committed.
+10. Of two candidates in one term, the one with the later log, or else the lower id, begins the next
+    round. Random timeouts alone do not separate candidates whose messages take as long as a timeout.
 A restarted leader does not resume its term: entries that it sent before they were durable here may
 exist on other nodes.
 Source: Raft paper 5.2, 5.4; dissertation 4.2.3, 9.6; openraft `engine/engine_impl.rs`.
@@ -31,6 +33,7 @@ Source: Raft paper 5.2, 5.4; dissertation 4.2.3, 9.6; openraft `engine/engine_im
 
 from __future__ import annotations
 
+from raft_engine.core import election_backoff
 from raft_engine.core.candidate import CandidateState
 from raft_engine.core.commands import SendMessage
 from raft_engine.core.events import ElectRequested
@@ -86,7 +89,8 @@ def campaign(
     """Start a round. The caller has checked `why_not_campaign`."""
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
-    candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + state.election_timeout())
+    timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
+    candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested
     state.candidate = candidate
     if pre_vote:
@@ -94,7 +98,7 @@ def campaign(
     else:
         if not transfer and lease_holds(state, now):
             candidate.ask_at = state.promised_until
-            candidate.deadline = candidate.ask_at + state.election_timeout()
+            candidate.deadline = candidate.ask_at + election_backoff.round_timeout(state)
         state.outgoing_leader = state.known_leader if transfer else None
         state.known_leader = None
         save(state, Vote(term, state.me.node_id, committed=False), out)
@@ -124,6 +128,7 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     state.known_leader = state.outgoing_leader = None
     state.seen_greater_log = False
     if candidate is not None:
+        election_backoff.on_round_timed_out(state, candidate)
         drop_candidacy(state, RefusalCode.ELECTION_LOST, "the round ended without a majority", out)
     state.election_deadline = now + state.election_timeout()
     if state.flags.enable_elect and why_not_campaign(state) is None:
@@ -183,11 +188,13 @@ def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now:
     granted = not reason
     if reason == "log" and not request.pre_vote:
         state.refused_term = max(state.refused_term, request.term)
+    if reason == "vote" and not request.pre_vote:
+        _yield_to_rival(state, sender, request)
     if granted and not request.pre_vote:
         step_down(state, f"node {sender.node_id} is granted term {request.term}", now, out)
         state.outgoing_leader = (state.known_leader or state.outgoing_leader) if request.leadership_transfer else None
         state.known_leader = None
-        state.election_deadline = now + state.election_timeout()
+        state.election_deadline = now + election_backoff.round_timeout(state)
         wanted = Vote(request.term, sender.node_id, committed=False)
         if wanted != state.vote:
             save(state, wanted, out)
@@ -195,6 +202,17 @@ def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now:
         request.term, request.pre_vote, granted, state.vote, state.log.last, reason, state.known_leader or state.vote.node_id
     )
     state.when_flushed(SendWhenFlushed(sender, response))
+
+
+def _yield_to_rival(state: RaftState, rival: PeerId, request: VoteRequest) -> None:
+    """Prolong this node's round if `rival`, a candidate of the same term, should begin the next one."""
+    candidate = state.candidate
+    if candidate is None or candidate.pre_vote or candidate.has_yielded:
+        return
+    if request.last_log_id > state.log.last or (request.last_log_id == state.log.last and rival < state.me):
+        candidate.has_yielded = True
+        election_backoff.lengthen_rounds(state, candidate.term)  # the rival's rounds may be the longer ones
+        candidate.deadline += state.config.election_timeout_max_ms * election_backoff.round_factor(state)
 
 
 def on_own_vote_flushed(state: RaftState, term: Term, now: Millis, out: Outbox) -> None:
@@ -208,6 +226,7 @@ def on_own_vote_flushed(state: RaftState, term: Term, now: Millis, out: Outbox) 
 def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, now: Millis, out: Outbox) -> None:
     """Count the answer of a voter."""
     check_own_entries(state, sender, response.last_log_id)
+    election_backoff.on_answer(state, response)
     if not response.granted and response.vote.term > state.term:
         adopt_higher_term(state, response.vote.term, now, out)
         return

@@ -25,6 +25,7 @@ from raft_engine.core.commands import (
 )
 from raft_engine.core.committing import answer_covered_writes, answer_truncated_writes, apply_ready, commit_upto
 from raft_engine.core.configuring import adopt, set_peers, take_back
+from raft_engine.core.election_backoff import lengthen_rounds
 from raft_engine.core.events import SnapshotChunkStored, SnapshotInstalled
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.participation import end_recovery, recover_upto
@@ -44,6 +45,7 @@ from raft_engine.types.vote import Vote
 def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, now: Millis, out: Outbox) -> None:
     """Handle entries or a heartbeat from a leader."""
     if not _follow(state, sender, request.vote, now, out):
+        lengthen_rounds(state, request.vote.term)  # this node may have given up on that leader too soon
         # The refusal names no session, because the sender may lead again by now and have a new
         # session with the same number.
         refusal = AppendResponse(state.vote, 0, False, request.round, False, BEFORE_LOG, request.prev, state.log.last)

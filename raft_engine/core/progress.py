@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.config import Config
 from raft_engine.types.durations import latest_durations
 from raft_engine.types.ids import Millis, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -74,6 +75,10 @@ class Progress:
     heard_at: Millis | None = None
     round_trips_ms: deque[Millis] = field(default_factory=latest_durations)
     """How long the latest heartbeats took until their answers, which wait for no disk."""
+    advanced_at: Millis = NEVER
+    """When `matching` last rose."""
+    asked_at: Millis = NEVER
+    """When the target was last asked about overdue entries (`retransmission`)."""
     armed_until: Millis | None = None
     armed_upto: int = 0
     """The value of `promised` when the permission to revert was given. The permission does not
@@ -91,6 +96,8 @@ class Progress:
     snapshot: SnapshotMeta | None = None
     snapshot_offset: int = 0
     snapshot_sent_at: Millis | None = None
+    has_repeated_byte: bool = False
+    """Whether the byte at `snapshot_offset` was sent again (`retransmission`)."""
     fitness: int = 0
     """The `Fitness` in the target's last answer."""
     received: LogId = BEFORE_LOG
@@ -105,6 +112,12 @@ class Progress:
     def is_armed(self, now: Millis) -> bool:
         """Return whether the target may return with less than it acknowledged."""
         return self.armed_until is not None and now < self.armed_until and self.promised <= self.armed_upto
+
+    def is_advancing(self, config: Config, now: Millis) -> bool:
+        """Return whether the target stores the entries in flight, however slowly."""
+        if self.mode is not Mode.REPLICATE or not self.inflight:
+            return False
+        return now < max(self.inflight[0].sent_at, self.advanced_at) + config.stall_timeout_ms
 
     def has_room(self, inflight_max: int) -> bool:
         if self.mode is Mode.PROBE:
@@ -125,7 +138,9 @@ class Progress:
         while self.inflight and self.inflight[0].last_index <= matching:
             self.inflight.popleft()
         if self.mode is Mode.PROBE and matching >= self.next - 1:
-            self._enter(Mode.REPLICATE)
+            self.mode = Mode.REPLICATE
+            if self.inflight:  # the rest of the probe's entries is on its way
+                self.next = self.inflight[-1].last_index + 1
         news = matching > self.matching
         if news:
             self.matching = matching

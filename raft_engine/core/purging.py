@@ -4,11 +4,11 @@ Rules:
 1. Entries beyond the snapshot are never purged: an operator's request is clamped to the snapshot,
    and the reply says so.
 2. A leader defers the purge while a request in flight to a target needs the entries. The leader
-   sends no new request that needs those entries, so the wait ends with the answer or with the
-   connection.
+   sends no new request that needs those entries, so the wait ends with the answer, with the
+   connection, or when the target makes no progress (`retransmission`).
 3. `max_in_snapshot_log_to_keep` and `purge_batch_size` limit the policy, not an operator's request.
-4. After a point, the policy keeps the entries that follow a snapshot in transfer, within the limit
-   in bytes. Otherwise the target of that transfer would need the next snapshot at once.
+4. The policy keeps the entries that follow a snapshot in transfer, and those with which a target is
+   catching up, within the limit in bytes. Otherwise that target would need one snapshot after another.
 Source: openraft `engine/engine_impl.rs` (`trigger_purge_log`), `engine/handler/log_handler/`,
 `replication_handler/`.
 """
@@ -45,7 +45,7 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
         expire(state, now, out)
 
 
-def by_policy(state: RaftState, out: Outbox) -> None:
+def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     """After a snapshot, purge what it covers except for entries that slow followers may still need.
 
     The number of kept entries is limited, and so is their size: by the setting or by the size of
@@ -54,15 +54,32 @@ def by_policy(state: RaftState, out: Outbox) -> None:
     covered = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
     surplus = state.log.sizes.end_of_surplus(covered, bytes_max)
-    end = covered - state.config.max_in_snapshot_log_to_keep
-    if state.snapshot.is_point and state.leader is not None:
-        for progress in state.leader.progress.values():
-            if progress.snapshot is not None and progress.connected:
-                end = min(end, progress.snapshot.last_log_id.index)
-    end = max(end, surplus)
+    wanted = covered - state.config.max_in_snapshot_log_to_keep
+    end = max(_unneeded_upto(state, wanted, now), surplus)
+    state.keeps_entries_for_targets = end < wanted
     if end >= state.purge_upto.index + state.config.purge_batch_size:
         _schedule(state, end)
     resume(state, out)
+
+
+def release_kept_entries(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Complete the last purge by policy once no target needs the entries that it has left."""
+    wanted = state.snapshot.last_log_id.index - state.config.max_in_snapshot_log_to_keep
+    if _unneeded_upto(state, wanted, now) == wanted:
+        by_policy(state, now, out)
+
+
+def _unneeded_upto(state: RaftState, wanted: int, now: Millis) -> int:
+    """Return the last entry, at most `wanted`, that rule 4 does not keep."""
+    if state.leader is None:
+        return wanted
+    end = wanted
+    for progress in state.leader.progress.values():
+        if progress.snapshot is not None and progress.connected:
+            end = min(end, progress.snapshot.last_log_id.index)
+        elif progress.next <= wanted and progress.is_advancing(state.config, now):
+            end = min(end, progress.matching)
+    return end
 
 
 def _schedule(state: RaftState, upto: int) -> None:

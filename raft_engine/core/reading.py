@@ -71,14 +71,18 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
 def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = False) -> None:
     """Request the read index for every waiting read. Unless `again` is set, send no request while
     the same leader still has to answer an earlier request.
+
+    A repeated request keeps its id, so that a slow answer to the first one still counts.
     """
-    if state.read_question and state.read_asked_of == state.known_leader and not again:
+    is_unanswered = state.read_question != 0 and state.read_asked_of == state.known_leader
+    if is_unanswered and not again:
         return
     for peer in state.membership.members():
         if peer.node_id == state.known_leader:
-            state.read_question = state.last_read_id
+            if not is_unanswered:
+                state.read_question = state.last_read_id
             state.read_asked_of, state.read_asked_at = peer.node_id, now
-            out.push(SendMessage(peer, ReadIndexRequest(state.last_read_id)))
+            out.push(SendMessage(peer, ReadIndexRequest(state.read_question)))
 
 
 def on_read_index_request(state: RaftState, sender: PeerId, request: ReadIndexRequest, now: Millis, out: Outbox) -> None:

@@ -272,17 +272,24 @@ def ship_snapshot(state: RaftState, leader: LeaderState, progress: Progress, now
     send_chunk(state, leader, progress, now, out)
 
 
-def send_chunk(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
-    """Send the chunk at the target's offset, unless this node is damaged. On a damaged node, the
-    transfer starts over after each timeout.
-    """
+def send_chunk(
+    state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox, *, first_byte_only: bool = False
+) -> None:
+    """Send the chunk at the target's offset, unless this node is damaged."""
     assert progress.snapshot is not None
     progress.snapshot_sent_at = now
+    progress.has_repeated_byte = first_byte_only
     if state.damage is not None:
         return
     out.push(
         SendSnapshotChunk(
-            progress.peer, leader.vote, progress.session, leader.round, progress.snapshot, progress.snapshot_offset
+            progress.peer,
+            leader.vote,
+            progress.session,
+            leader.round,
+            progress.snapshot,
+            progress.snapshot_offset,
+            first_byte_only,
         )
     )
 
@@ -321,7 +328,11 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         if is_news and progress.matching > state.committed:
             advance_commit(state, leader, out)
         if is_news:
+            progress.advanced_at = now
             progress.is_spare = _is_spare(leader, progress)
+        if progress.mode is Mode.PROBE and not progress.inflight:
+            # Entries beyond the end of the target's log would be sent in vain.
+            progress.next = min(progress.next, max(response.last.index, progress.promised) + 1)
         if progress.snapshot is not None:
             _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
     else:
@@ -521,8 +532,16 @@ def quorum_acked_at(leader: LeaderState, now: Millis) -> Millis:
 def quorum_silence(leader: LeaderState, now: Millis) -> Millis:
     """Return for how long no quorum has answered. For a new leader the time starts with its
     election.
+
+    Unlike the lease, this counts from the arrival of an answer. Over a long or busy link every answer
+    is old, but the answers keep coming.
     """
-    return now - max(leader.elected_at, quorum_acked_at(leader, now))
+    heard = [[now if target is None else _heard_at(target) for target in voters] for voters in leader.voter_sets]
+    return now - max(leader.elected_at, highest_agreed(heard))
+
+
+def _heard_at(target: Progress) -> Millis:
+    return NEVER if target.heard_at is None or target.mode is Mode.REVERTED else target.heard_at
 
 
 def has_quorum_contact(state: RaftState, leader: LeaderState, now: Millis) -> bool:
@@ -533,7 +552,7 @@ def has_quorum_contact(state: RaftState, leader: LeaderState, now: Millis) -> bo
     for voters in leader.voter_sets:
         heard = 0
         for target in voters:
-            if target is None or (target.acked_at > since and target.counts):
+            if target is None or _heard_at(target) > since:
                 heard += 1
         if heard < majority(len(voters)):
             return leader.elected_at > since

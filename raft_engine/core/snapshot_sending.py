@@ -33,6 +33,9 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
             # That chunk is in flight. Answering every duplicate answer would double the chunks each
             # time (RFC 1123, 4.2.3.1).
             return
+        if progress.has_repeated_byte and response.next_offset == progress.snapshot_offset + 1:
+            # Only the repeated first byte has arrived, so the chunks in flight are lost (`retransmission`).
+            progress.session = state.next_session()
         progress.snapshot_offset = response.next_offset
         send_chunk(state, leader, progress, now, out)
         return

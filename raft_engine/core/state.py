@@ -207,6 +207,14 @@ class RaftState:
     leader or campaigns, and after a restart, when the leader is unknown.
     """
     election_deadline: Millis = 0.0
+    vote_io: int = 0
+    """The number of the write that stores the newest vote."""
+    round_factor: int = 1
+    """How many election timeouts a round of votes lasts. The rules are in `election_backoff`."""
+    lengthened_term: int = 0
+    """The term in which `round_factor` was last doubled."""
+    timed_out_term: int = 0
+    """The term of this node's last round of votes that has timed out."""
     seen_greater_log: bool = False
     is_removed: bool = False
     """A quorum of the known voters reports that this node is no longer a member."""
@@ -248,6 +256,8 @@ class RaftState:
     purge_submitted: LogId = BEFORE_LOG
     purged: LogId = BEFORE_LOG
     """Durably purged up to here."""
+    keeps_entries_for_targets: bool = False
+    """Whether the last purge by policy has left entries for a target (`purging`, rule 4)."""
     purge_waiters: list[PurgeWaiter] = field(default_factory=list)
     building_snapshot: bool = False
     snapshot_tried: int = 0

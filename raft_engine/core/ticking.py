@@ -12,18 +12,19 @@ from raft_engine.core import (
     barrier,
     damage,
     election,
+    election_backoff,
     heartbeating,
     leadership_transfer,
     membership_change,
     purging,
     reading,
+    retransmission,
     snapshotting,
     stalling,
 )
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
-from raft_engine.core.progress import Mode
-from raft_engine.core.replication import quorum_silence, restart, start_round
+from raft_engine.core.replication import quorum_silence, start_round
 from raft_engine.core.reporting import positions
 from raft_engine.core.state import RaftState
 from raft_engine.core.voting import step_down
@@ -43,6 +44,8 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
     """Execute every action that is due."""
     late = max(0.0, now - state.ticked_at - 2 * state.config.tick_interval_ms)
     stalling.on_time(state, now, out)
+    if state.vote_io > state.flushed_io:
+        election_backoff.wait_for_own_vote(state, stalling.ran_ms(state, now))
     _after_suspension(state, now)
     _sample_progress(state, state.leader, now)
     if state.flags.enable_tick:
@@ -62,14 +65,21 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
     if leader is not None and (leader.barriers or leader.changes):
         barrier.expire(state, now, out)
         membership_change.expire(state, now, out)
+    _compact(state, now, out)
+    reading.expire(state, now, out)
+    expire_election(state, now, out)
+
+
+def _compact(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Do the timed work of snapshots and purges."""
     if state.purge_waiters or state.snapshot_waiters:
         purging.expire(state, now, out)
         snapshotting.expire(state, now, out)
+    if state.keeps_entries_for_targets:
+        purging.release_kept_entries(state, now, out)
     snapshotting.by_policy(state, now, out)
     if state.snapshot.is_point:
         snapshotting.for_small_cluster(state, now, out)
-    reading.expire(state, now, out)
-    expire_election(state, now, out)
 
 
 def _sample_progress(state: RaftState, leader: LeaderState | None, now: Millis) -> None:
@@ -110,14 +120,8 @@ def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out:
         if state.flags.enable_heartbeat:
             start_round(state, leader, now, out, spare_ms=state.config.heartbeat_min_interval_ms)
     for progress in leader.progress.values():
-        if not progress.connected:
-            continue
-        chunk_at = progress.snapshot_sent_at
-        if progress.mode is Mode.SNAPSHOT:
-            if chunk_at is None or now >= chunk_at + state.config.install_snapshot_timeout_ms:
-                restart(state, leader, progress, now, out)
-        elif progress.inflight and now >= progress.inflight[0].sent_at + state.config.election_timeout_max_ms:
-            restart(state, leader, progress, now, out)
+        if progress.connected:
+            retransmission.on_time(state, leader, progress, now, out)
 
 
 def expire_election(state: RaftState, now: Millis, out: Outbox) -> None:

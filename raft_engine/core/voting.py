@@ -44,6 +44,7 @@ def save(state: RaftState, vote: Vote, out: Outbox) -> None:
     state.vote = vote
     out.push(SaveHardState(state.next_io(), state.hard_state()))
     state.when_flushed(VoteFlushed(vote))
+    state.vote_io = state.last_io
 
 
 def adopt_higher_term(state: RaftState, term: Term, now: Millis, out: Outbox) -> None:

@@ -47,6 +47,7 @@ from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker
 from raft_engine.runtime.peer_sender import PeerSender
 from raft_engine.runtime.replication_linger import LingeringSender
+from raft_engine.runtime.request_sizing import RequestSizing
 from raft_engine.runtime.shipments import Shipments
 from raft_engine.runtime.ticker import now_ms
 from raft_engine.runtime.tickets import Tickets
@@ -288,7 +289,7 @@ class Dispatcher:
         if sender is None:
             direct = PeerSender(
                 target,
-                payload_bytes_max=self._config.max_payload_bytes,
+                sizing=RequestSizing(self._config.max_payload_bytes, self._config.heartbeat_interval_ms, self._clock),
                 cache=self._cache,
                 log=self._log,
                 threads=self._threads,

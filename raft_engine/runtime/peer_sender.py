@@ -20,6 +20,7 @@ from raft_engine.core.log_sizes import bytes_of
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
+from raft_engine.runtime.request_sizing import REQUEST_BYTES_MIN, RequestSizing
 from raft_engine.storage.interface import LogStorage
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
@@ -41,7 +42,7 @@ class PeerSender:
         self,
         target: PeerId,
         *,
-        payload_bytes_max: int,
+        sizing: RequestSizing,
         cache: EntryCache,
         log: LogStorage,
         threads: IoThreads,
@@ -51,7 +52,7 @@ class PeerSender:
     ) -> None:
         self._counters = counters or Counters()
         self._target = target
-        self._payload_bytes_max = payload_bytes_max
+        self._sizing = sizing
         self._cache = cache
         self._log = log
         self._threads = threads
@@ -71,10 +72,23 @@ class PeerSender:
         if session != self._session:
             self.restart()
             self._session = session
-        assert command.upto > command.prev.index, command
+        if command.upto == command.prev.index:
+            self._ask_for_answer(command)
+            return
         self._waiting.append(command)
         if self._reading is None:
             self._send_waiting()
+
+    def _ask_for_answer(self, command: ReplicateEntries) -> None:
+        """Send an empty request behind the entries that have really left."""
+        if self._waiting and not self._unanswered:
+            return  # the target waits for this node's disk
+        prev = self._last_sent if self._waiting else command.prev
+        committed = min(command.committed, prev.index)
+        self._transport.send(
+            self._target, AppendRequest(command.vote, command.session, command.check, command.round, prev, committed)
+        )
+        self._counters.messages[AppendRequest] += 1
 
     def acknowledged(self, session: int, matching: int) -> None:
         """Record that the target holds everything up to `matching`."""
@@ -82,6 +96,8 @@ class PeerSender:
             return
         while self._unanswered and self._unanswered[0][0] <= matching:
             self._unanswered_bytes -= self._unanswered.popleft()[1]
+        if 0 < self._sizing.timed_index <= matching:
+            self._sizing.finish()
         if self._waiting and self._reading is None:
             self._send_waiting()
 
@@ -103,6 +119,7 @@ class PeerSender:
         """Discard what was sent and what is waiting."""
         self._session = None
         self._last_request = None
+        self._sizing.cancel()
         self._waiting.clear()
         self._unanswered.clear()
         self._unanswered_bytes = 0
@@ -111,7 +128,7 @@ class PeerSender:
     def _send_waiting(self) -> None:
         while self._waiting and (not self._unanswered or self._unanswered_bytes < WINDOW_BYTES):
             command = self._waiting[0]
-            piece = self._cache.read_piece(command.prev.index, command.upto, self._payload_bytes_max)
+            piece = self._cache.read_piece(command.prev.index, command.upto, self._sizing.bytes_max)
             if piece is None:
                 self._read_from_log(command)
                 return
@@ -132,6 +149,8 @@ class PeerSender:
             self._waiting[0] = msgspec.structs.replace(command, prev=last.log_id, check=False)
         self._unanswered.append((last.index, size))
         self._unanswered_bytes += size
+        if self._unanswered_bytes >= REQUEST_BYTES_MIN and not self._sizing.timed_index:
+            self._sizing.begin(last.index, self._unanswered_bytes)
         self._last_request, self._last_sent = request, LogId(last.term, last.node_id, last.index)
         self._transport.send_append(self._target, request, entries)
         self._counters.replicate_requests += 1
@@ -140,7 +159,7 @@ class PeerSender:
     def _read_from_log(self, command: ReplicateEntries) -> None:
         self._reading = command
         generation = self._cache.generation
-        bytes_max = self._payload_bytes_max
+        bytes_max = self._sizing.payload_bytes_max
         upto = LogIndex(self._cache.upto_on_disk(command.upto))
 
         def read() -> list[Entry] | StorageError:
@@ -163,7 +182,8 @@ class PeerSender:
                 self.restart()
                 self._broken(self._target, f"the next entries to send to it cannot be read: {result}")
             else:
-                self._send(command, result, bytes_of(result))
+                for entries in self._sizing.split(result):
+                    self._send(self._waiting[0], entries, bytes_of(entries))
                 self._send_waiting()
 
         self._threads.run(read, then)

@@ -66,6 +66,8 @@ class LingeringSender:
     def _continues(self, command: ReplicateEntries) -> bool:
         """Return whether `command` and the held ranges can be one request."""
         last = self._held[-1]
+        if command.upto == command.prev.index:
+            return False  # an empty range must not wait for the window, as entries do
         fits = command.upto - self._held[0].prev.index <= self._entries_max
         return fits and command.session == last.session and command.prev.index == last.upto
 

@@ -109,15 +109,24 @@ class Shipments:
                 shipment.sent_upto = 0
             shipment.sent_upto = max(shipment.sent_upto, command.offset)
             shipment.command, shipment.used_at = command, self.clock()
-            self._send_ahead(shipment, pace, *pace.next_window())
+            if not command.first_byte_only:
+                self._send_ahead(shipment, pace, *pace.next_window())
+            elif not shipment.is_reading:
+                self._send_first_byte(command, shipment.held.read)
         elif self._is_paused(target):
             self._send(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
             self._asked[target] = command.session
             self._send(command, pace, 0, b"")
+        elif command.first_byte_only:
+            self._send_first_byte(command, partial(self.snapshots.read_chunk, meta))
         else:
             read = partial(self.snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
             self._read(command, read, partial(self._send, command, pace, command.offset))
+
+    def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
+        """Repeat the first byte of an overdue chunk. The pace still times the chunk itself."""
+        self._read(command, partial(read, command.offset, 1), partial(self._send, command, None, command.offset))
 
     def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
         """Send chunks in order, until about `chunks` chunks are unacknowledged."""
@@ -155,12 +164,17 @@ class Shipments:
 
         self.threads.run(work, done)
 
-    def _send(self, command: SendSnapshotChunk, pace: Pace, offset: int, data: bytes, *, is_checked: bool = False) -> None:
+    def _send(
+        self, command: SendSnapshotChunk, pace: Pace | None, offset: int, data: bytes, *, is_checked: bool = False
+    ) -> None:
         done = offset + len(data) >= command.meta.size_bytes
         self.counters.messages[SnapshotChunk] += 1
         self.counters.snapshot_bytes_sent += len(data)
         chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done, is_checked)
-        pace.in_time(len(data), lambda: self.transport.send(command.target, chunk))
+        if pace is None:
+            self.transport.send(command.target, chunk)
+        else:
+            pace.in_time(len(data), lambda: self.transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
         """Open a shipment for a target that has answered the question about its file format, or

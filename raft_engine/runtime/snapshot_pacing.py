@@ -4,6 +4,8 @@ Without a limit, chunks are as small as the connection allows, as the event loop
 it sends a chunk (about 2 ms for 1 MiB). Chunks are small if answers come quickly, and grow on a
 slow connection that small chunks would leave idle. While no client is served and answers come
 quickly, a shipment has several of the largest chunks in flight, so that both nodes work at once.
+Heartbeats wait behind a chunk. So on a narrow link, where a larger chunk is answered later than a small
+one, chunks stop growing when that difference reaches a heartbeat interval.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -41,6 +43,9 @@ class Pace:
     def __init__(self, config: Config) -> None:
         rate = config.snapshot_send_bytes_per_s
         self._bytes_per_s = rate
+        self._heartbeat_s = config.heartbeat_interval_ms / 1000
+        self._smallest_waited_s = 0.0
+        """The shortest wait for an answer since a chunk last had the smallest size."""
         self._free_at = 0.0
         self._sent_at: float | None = None
         self._bytes_max = config.snapshot_max_chunk_size_bytes
@@ -53,10 +58,13 @@ class Pace:
         """Return the size of the next chunk, now that the previous chunk is answered."""
         if self._sent_at is not None:
             waited = time.monotonic() - self._sent_at
-            if waited > LATE_S:
-                self._chunk_bytes = min(2 * self._chunk_bytes, self._bytes_max)
-            elif waited < SOON_S:
+            if self._chunk_bytes == self._bytes_min or waited < self._smallest_waited_s:
+                self._smallest_waited_s = waited
+            on_wire_s = waited - self._smallest_waited_s
+            if waited < SOON_S or on_wire_s > 2 * self._heartbeat_s:
                 self._chunk_bytes = max(self._chunk_bytes // 2, self._bytes_min)
+            elif waited > LATE_S and on_wire_s < self._heartbeat_s:
+                self._chunk_bytes = min(2 * self._chunk_bytes, self._bytes_max)
         return self._chunk_bytes
 
     def next_window(self) -> tuple[int, int]:
@@ -72,6 +80,8 @@ class Pace:
         self._sent_at = begin = max(now, self._free_at)
         if self._bytes_per_s:
             self._free_at = begin + size / self._bytes_per_s
+        if not size:
+            self._sent_at = None  # the answer to an empty chunk says nothing about the link's rate
         if begin <= now:
             send()
         else:

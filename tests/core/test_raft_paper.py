@@ -157,6 +157,7 @@ def test_5_2_without_a_leader_a_follower_raises_its_term_votes_for_itself_and_as
 
 def test_5_2_a_candidate_whose_round_comes_to_nothing_begins_another_in_the_next_term():
     node = candidate()
+    node.flush()
     asked = [message for message in sent(node.tick(150)) if isinstance(message, VoteRequest)]
     assert [ask(2, at(0, 1))] * 2 == asked
 
@@ -287,7 +288,8 @@ def test_5_3_a_slow_or_lost_follower_is_sent_everything_again_until_it_has_it():
     node = leader()
     node.write(b"x")
     node.tick(290)
-    assert (2, 2, 3) in ranges(node.tick(20)), "one election timeout without an answer"
+    assert (2, 3, 3) in ranges(node.tick(20)), "one election timeout without an answer"
+    assert [(2, 2, 3)] == ranges(node.lacks(2, 3, node.state.log.at(2)))
 
 
 @pytest.mark.parametrize(

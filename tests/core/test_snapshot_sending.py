@@ -100,7 +100,27 @@ def test_a_chunk_that_is_not_answered_is_sent_anew():
     node.accept(2, 3)
     assert [] == offsets(node.tick())
     node.now += 1
-    assert [0] == offsets(node.tick())
+    session = node.target(3).session
+    (question,) = (command for command in node.tick() if isinstance(command, SendSnapshotChunk))
+    assert (session, 40, True) == (question.session, question.offset, question.first_byte_only)
+    (chunk,) = answer(node, 41)
+    assert (41, False) == (chunk.offset, chunk.first_byte_only)
+    assert [] == answer(node, 80, session=session), "the lost chunk must not begin a second stream"
+
+
+def test_a_slow_answer_to_a_chunk_counts():
+    node = shipping()
+    session = node.target(3).session
+    node.now += 3 * node.state.config.install_snapshot_timeout_ms
+    node.tick()
+    assert [40] == offsets(answer(node, 40, session=session))
+
+
+def test_a_chunk_of_one_byte_is_no_sign_of_a_loss():
+    node = shipping()
+    session = node.target(3).session
+    answer(node, 1)
+    assert session == node.target(3).session
 
 
 @pytest.mark.parametrize(("last", "sent"), [(at(1, 2, node=1), [(3, 2, 3)]), (at(0, 1), []), (at(0, 2), [])])

@@ -86,16 +86,12 @@ def test_after_a_pause_a_leader_first_handles_its_messages():
     assert node.engine.is_leader
 
 
-def test_what_was_sent_and_not_answered_is_sent_again():
+def test_old_answers_that_keep_coming_are_contact_with_a_quorum():
     node = leader()
-    node.write(b"x")
-    sent_once = (
-        node.target(3).inflight[0].session if hasattr(node.target(3).inflight[0], "session") else node.target(3).session
-    )
-    for _ in range(8):
-        node.tick(50)
-        node.accept(2, node.state.log.last.index)
-    assert node.target(3).session != sent_once
+    for _ in range(20):
+        node.tick(100)
+        node.accept(2, 2, round_=1)
+    assert [] == outcomes(node.write())
 
 
 @pytest.mark.parametrize("make", [Node, leader])

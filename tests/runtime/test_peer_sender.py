@@ -11,6 +11,7 @@ from raft_engine.errors import Damaged, StorageError
 from raft_engine.runtime import peer_sender
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.peer_sender import PeerSender
+from raft_engine.runtime.request_sizing import REQUEST_BYTES_MIN, RequestSizing
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import IoId, LogIndex, NodeId, PeerId, Term
@@ -42,6 +43,7 @@ class Sent:
 
 class Bench:
     def __init__(self, cached_from: int = 1, last: int = 100, payload_bytes: int = 10 * RECORD_BYTES) -> None:
+        self.now = 0.0
         self.log = MemoryLog()
         self.log.append(entries(1, last))
         self.cache = EntryCache(cached_from - 1)
@@ -51,7 +53,7 @@ class Bench:
         self.broken: list[str] = []
         self.sender = PeerSender(
             TARGET,
-            payload_bytes_max=payload_bytes,
+            sizing=RequestSizing(payload_bytes, 50, lambda: self.now),
             cache=self.cache,
             log=self.log,
             threads=self.threads,
@@ -168,3 +170,33 @@ def test_a_range_that_begins_in_the_log_and_ends_in_memory_needs_no_more_of_the_
     bench.replicate(40, 55)
     bench.threads.finish_next()
     assert ([], [(40, 41, 50, True), (50, 51, 55, False)]) == (bench.broken, bench.sent.appends)
+
+
+def test_an_empty_range_asks_only_about_entries_that_have_left(monkeypatch):
+    monkeypatch.setattr(peer_sender, "WINDOW_BYTES", 10 * RECORD_BYTES)
+    bench = Bench(cached_from=11)
+    asked = []
+    bench.sent.send = lambda _, request: asked.append(request.prev.index)
+    bench.replicate(0, 20)
+    bench.replicate(20, 20)
+    assert asked == [], "the entries are still being read"
+    bench.threads.finish_next()
+    bench.replicate(20, 20)
+    bench.sender.acknowledged(1, 10)
+    bench.replicate(20, 20)
+    assert asked == [10, 20]
+
+
+@pytest.mark.parametrize("cached_from", [1, 2001])
+@pytest.mark.parametrize(("answered_after_ms", "factor"), [(1, 2), (500, 1)])
+def test_requests_grow_only_on_a_link_that_carries_them_quickly(cached_from, answered_after_ms, factor):
+    bench = Bench(cached_from, last=2000, payload_bytes=1 << 20)
+    for after in (0, 1000):
+        bench.replicate(after, after + 1000)
+        if cached_from > 1:
+            bench.threads.finish_next()
+        bench.now += answered_after_ms
+        bench.sender.acknowledged(1, after + 1000)
+    counts = {prev: last - prev for prev, _, last, _ in bench.sent.appends}
+    assert (counts[0], counts[1000]) == (REQUEST_BYTES_MIN // RECORD_BYTES, factor * REQUEST_BYTES_MIN // RECORD_BYTES)
+    assert sum(counts.values()) == 2000

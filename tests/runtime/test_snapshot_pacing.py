@@ -96,3 +96,12 @@ def test_chunks_are_small_enough_that_several_fit_into_the_time_after_which_one_
 
 def test_a_chunk_is_never_empty():
     assert Pace(Config(snapshot_send_bytes_per_s=1)).next_chunk_bytes() == 1
+
+
+@pytest.mark.parametrize(("mbit", "round_trip_s", "largest_kib"), [(10, 0.0, 256), (20, 0.2, 256), (1000, 0.2, 1024)])
+def test_chunks_grow_on_a_long_link_but_not_on_a_narrow_one(clock, mbit, round_trip_s, largest_kib):
+    pace = Pace(Config())
+    found = [pace.next_chunk_bytes()]
+    for _ in range(10):
+        found += sizes(pace, clock, [round_trip_s + found[-1] * 8 / (mbit * 1e6)])
+    assert max(found) == largest_kib * 1024

@@ -307,8 +307,8 @@ REPLICATION = (
     bug(
         "probe_waits_for_ever",
         "seeds 100",
-        "core.ticking",
-        "elif progress.inflight and now >= progress.inflight[0].sent_at + state.config.election_timeout_max_ms:",
+        "core.retransmission",
+        "elif progress.inflight:",
         "elif False:",
         "a lost request stops replication to its target",
     ),
@@ -624,9 +624,9 @@ SNAPSHOTS = (
     bug(
         "lost_chunk_stops_the_transfer",
         "test tests/core/test_snapshot_sending.py::test_a_chunk_that_is_not_answered_is_sent_anew",
-        "core.ticking",
-        "            if chunk_at is None or now >= chunk_at + state.config.install_snapshot_timeout_ms:\n",
-        "            if chunk_at is None:\n",
+        "core.retransmission",
+        "elif now >= progress.snapshot_sent_at + state.config.install_snapshot_timeout_ms:",
+        "elif False:",
         "a follower behind the purge point never comes back",
     ),
     bug(
@@ -932,4 +932,39 @@ POINTS = (
     ),
 )
 
-KNOWN_BUGS = (*VOTES, *REPLICATION, *READS, *MEMBERSHIP, *TRANSFER, *SNAPSHOTS, *POINTS, *STORAGE, *ANSWERS)
+SLOWNESS = (
+    bug(
+        "rounds_of_votes_stay_short",
+        "slow 40",
+        "core.election_backoff",
+        "ROUND_FACTOR_MAX: Final = 32",
+        "ROUND_FACTOR_MAX: Final = 1",
+        "on slow disks, every round ends before its votes arrive",
+    ),
+    bug(
+        "slow_entries_are_sent_again",
+        "slow 20",
+        "core.retransmission",
+        "if prev is None or _blocks_purge(state, progress, now):",
+        "if True:",
+        "a narrow link fills with copies, and its follower never catches up",
+    ),
+    bug(
+        "slow_chunks_are_sent_again",
+        "slow 40",
+        "core.retransmission",
+        "send_chunk(state, leader, progress, now, out, first_byte_only=True)",
+        "restart(state, leader, progress, now, out)",
+        "a transfer over a narrow link never gets beyond its first chunk",
+    ),
+    bug(
+        "entries_behind_a_full_snapshot_are_purged",
+        "slow 40",
+        "core.purging",
+        "    if state.leader is None:\n        return wanted\n",
+        "    if state.leader is None or not state.snapshot.is_point:\n        return wanted\n",
+        "a follower gets one snapshot after another",
+    ),
+)
+
+KNOWN_BUGS = (*VOTES, *REPLICATION, *READS, *MEMBERSHIP, *TRANSFER, *SNAPSHOTS, *POINTS, *STORAGE, *ANSWERS, *SLOWNESS)

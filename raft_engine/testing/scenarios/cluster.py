@@ -320,7 +320,8 @@ class Cluster:
 
     def _chunk(self, command: SendSnapshotChunk) -> SnapshotChunk:
         meta, offset = command.meta, command.offset
-        end = min(offset + self.config.snapshot_max_chunk_size_bytes, meta.size_bytes)
+        size = 1 if command.first_byte_only else self.config.snapshot_max_chunk_size_bytes
+        end = min(offset + size, meta.size_bytes)
         data, done = b"s" * (end - offset), end == meta.size_bytes
         return SnapshotChunk(command.vote, command.session, command.round, meta, offset, data, done)
 

@@ -1,0 +1,68 @@
+"""Gives a round of votes the time that slow disks and long links need.
+
+Rules:
+1. The election timer stands still while the node writes its own vote. The next round would only wait
+   behind that write.
+2. If a round's answer or winner is heard after the node has given that round up, later rounds last twice
+   as long, up to a bound. So they do after the node has yielded to a rival (`election`). Silence doubles
+   nothing, so an outage does not delay the next election.
+3. The longer timeout applies to a round of votes, for its candidate and after a grant. Leases,
+   pre-votes and the wait for a leader's heartbeat use only the configured timeouts.
+4. Rounds are short again once a new leader has committed an entry, or the node is not connected to a quorum.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.core.candidate import CandidateState
+from raft_engine.core.quorum import has_quorum
+from raft_engine.core.state import RaftState
+from raft_engine.types.ids import Millis
+from raft_engine.types.messages import VoteResponse
+
+ROUND_FACTOR_MAX: Final = 32
+"""With the default timeouts, the longest round lasts 4.8 to 9.6 s."""
+
+
+def round_timeout(state: RaftState) -> Millis:
+    """Return a random length for a round of votes."""
+    return state.election_timeout() * round_factor(state)
+
+
+def round_factor(state: RaftState) -> int:
+    """Return how many election timeouts a round of votes lasts."""
+    return state.round_factor if _committed_term(state) < state.lengthened_term else 1
+
+
+def _committed_term(state: RaftState) -> int:
+    return state.log.at(state.committed).term
+
+
+def wait_for_own_vote(state: RaftState, waited_ms: Millis) -> None:
+    """Postpone the next round by `waited_ms`, in which this node's vote has not become durable."""
+    if state.known_leader is None:
+        state.election_deadline += waited_ms
+        if state.candidate is not None:
+            state.candidate.deadline += waited_ms
+
+
+def on_round_timed_out(state: RaftState, candidate: CandidateState) -> None:
+    """Remember a round whose answers may still arrive."""
+    if not candidate.pre_vote:
+        state.timed_out_term = candidate.term
+    if not has_quorum(state.membership.configs, state.connected | {state.me}):
+        state.round_factor = 1
+
+
+def on_answer(state: RaftState, response: VoteResponse) -> None:
+    """Lengthen later rounds if the round of `response` has timed out."""
+    if not response.pre_vote and response.term <= state.timed_out_term:
+        lengthen_rounds(state, response.term)
+
+
+def lengthen_rounds(state: RaftState, term: int) -> None:
+    """Double the length of later rounds, unless that was done since the round of `term` began."""
+    if term > max(state.lengthened_term, _committed_term(state)):
+        state.round_factor = min(2 * round_factor(state), ROUND_FACTOR_MAX)
+        state.lengthened_term = state.term
