@@ -471,7 +471,7 @@ _SET_UP: Final = {
 }
 # fmt: on
 
-_TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "transfer-leader", "allow-next-revert")
+_TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert")
 _ROWS: Final = _MAIN | _OBSERVE | _OPERATE | _SET_UP
 _SECOND_NAMES: Final = {
     **{f"trigger {path}": _ROWS[path] for path in _TRIGGERS},
@@ -483,11 +483,13 @@ PANELS: Final = {"Main": _MAIN, "Observe": _OBSERVE, "Operate": _OPERATE, "Set-u
 COMMANDS: Final = {
     **_ROWS,
     **{path: row._replace(summary="", listed=Listed.WITH_SUMMARY) for path, row in _SECOND_NAMES.items()},
-    "trigger purge-log": _ROWS["purge-log"]._replace(summary="", listed=Listed.NEVER),
     "explain member": Entry(summary="Membership changes."),
 }
 """Every command and group, by the words that follow `raftctl`."""
-PREFERRED: Final = {**{path: f"trigger {path}" for path in _TRIGGERS}, "trigger purge-log": "purge-log"}
+PREFERRED: Final = {
+    **{path: f"trigger {path}" for path in _TRIGGERS if path != "purge-log"},
+    "trigger purge-log": "purge-log",
+}
 """The spelling of each trigger in hints, help and guides, by its other spelling. Both work."""
 
 

@@ -111,24 +111,24 @@ def start_cluster() -> None:
 def triggers() -> None:
     """All six of them."""
     say("The six triggers. Each one exits with 0 only when its effect was seen.")
-    raftctl("heartbeat")
-    raftctl("snapshot --all")
+    raftctl("trigger heartbeat")
+    raftctl("trigger snapshot --all")
     say("Asking to purge more than a snapshot covers: it is clamped, and says so.")
     raftctl("purge-log --upto 1000000 --all --yes")
-    raftctl(f"transfer-leader --to {follower(but=3)} --yes")
+    raftctl(f"trigger transfer-leader --to {follower(but=3)} --yes")
     refused_election()
     say("With --force the leader is replaced all the same. That is why it wants the cluster's name.")
-    raftctl(f"elect --node {follower(but=3)} --force --yes --confirm dev")
+    raftctl(f"trigger elect --node {follower(but=3)} --force --yes --confirm dev")
     say("Allowing a node to come back with less than it acknowledged, and taking that back.")
     node = follower()
-    raftctl(f"allow-next-revert --to {node} --yes --confirm dev")
-    raftctl(f"allow-next-revert --to {node} --no-allow --yes --confirm dev")
+    raftctl(f"trigger allow-next-revert --to {node} --yes --confirm dev")
+    raftctl(f"trigger allow-next-revert --to {node} --no-allow --yes --confirm dev")
 
 
 def refused_election() -> None:
     say("A living leader is not deposed by an election that could not be won: refused, exit code 5, nothing changed.")
     for _ in range(ELECTIONS_MAX):
-        if raftctl(f"elect --node {follower(but=3)} --yes", code=(5, 0)) == 5:
+        if raftctl(f"trigger elect --node {follower(but=3)} --yes", code=(5, 0)) == 5:
             return
         say("The machine is so busy that the leader was not heard of for a moment, and so it could be won. Once more.")
     raise DemoError(f"{ELECTIONS_MAX} elections against a living leader were won")
@@ -152,7 +152,7 @@ def kill_the_leader(writer: Writer) -> None:
 
 def rebuild_node_3(writer: Writer) -> None:
     say("Node 3 is to be rebuilt from the others, under load, and with the old log gone so that only a snapshot can help.")
-    raftctl("snapshot --all", quiet=True)
+    raftctl("trigger snapshot --all", quiet=True)
     raftctl("purge-log --upto 1000000 --all --yes", quiet=True)
     writer.more(100)
     raftctl("rejoin-node 3 --yes --confirm dev")

@@ -12,7 +12,7 @@ import typer.main
 
 from raftctl.advice import see
 from raftctl.cli.help import Command, Group, command_help, topic_page
-from raftctl.cli.other_tools import EQUIVALENTS
+from raftctl.cli.other_tools import EQUIVALENTS, our_spelling
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
 from raftctl.commands.invocation import Invocation
@@ -22,7 +22,7 @@ from raftctl.errors import usage
 
 TOPICS: Final = ("commands", "options", "exit-codes", "json", "cli")
 """The pages of `raftctl help` that describe no command."""
-_SETTINGS: Final = {"help_option_names": ["-h", "--help"], "max_content_width": 80}
+_SETTINGS: Final = {"help_option_names": ["-h", "--help"], "max_content_width": 80, "token_normalize_func": our_spelling}
 
 
 class LazyGroup(Group):
@@ -58,12 +58,14 @@ class LazyGroup(Group):
         The group cannot declare the node as an argument, because that argument would hide the group's
         subcommands.
         """
-        is_left_out = args[0] not in {*self.commands, *ctx.help_option_names} if args else len(self.commands) == 1
+        is_left_out = (
+            our_spelling(args[0]) not in {*self.commands, *ctx.help_option_names} if args else len(self.commands) == 1
+        )
         if self._default and is_left_out and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
             _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
-            if rest and not self._means_command(rest[0]):
+            if rest and not self._means_command(our_spelling(rest[0])):
                 args = [*args[: -len(rest)], NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
 
@@ -72,7 +74,7 @@ class LazyGroup(Group):
         return f"{self.name} {word}" in EQUIVALENTS or bool(difflib.get_close_matches(word, self.commands, cutoff=0.75))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        self.load(args[0])
+        self.load(our_spelling(args[0]))
         return super().resolve_command(ctx, args)
 
 

@@ -210,7 +210,7 @@ def _names_etcd(ctx: Any) -> bool:
         flags = Flags(
             engine=Engine(engine[-1].lower()) if engine else None,
             context=context[-1] if context else None,
-            endpoint=_values_of(("--endpoint", "-e"), words),
+            endpoint=_values_of(("--endpoint", "--endpoints", "-e"), words),
         )
         return Settings(flags).engine is Engine.ETCD
     except (CtlError, ValueError):
@@ -283,8 +283,6 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
     if path:
         uses = {} if path.startswith("explain ") or not example else COMMANDS[path].uses
         lines += [f"{purpose}: raftctl {PREFERRED.get(path, path)} {arguments}" for purpose, arguments in uses.items()]
-        if path == "trigger" and not is_for_etcd(ctx):
-            lines.append("To purge the log: raftctl purge-log")
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:
         lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")

@@ -1,10 +1,11 @@
-"""Commands and options of etcdctl, patronictl and kubectl, and what to type here instead."""
+"""Commands and options of etcdctl, consul, patronictl and kubectl, and what to type here instead."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from raftctl.advice import FILE, HOST, KEY, NAME, NODE, RUN, URL, Advice, Command, Placeholder, see
+from raft_engine.common.service_layout import SERVICE
+from raftctl.advice import FILE, HOST, KEY, NAME, NODE, RUN, URL, Advice, Command, OtherCommand, Placeholder, see
 
 _TYPED: Final = {
     Advice(see("kv get", KEY), "for the nodes", Command("status")): ("get",),
@@ -15,7 +16,7 @@ _TYPED: Final = {
     see("cluster new", NAME, HOST): ("cluster create", "cluster init"),
     see("cert renew"): ("cluster renew",),
     Advice(see("status"), "or", Command("health"), "or", Command("verify digest")): ("endpoint", "check"),
-    see("status"): ("list", "topology", "describe", "cluster-info", "alarm list"),
+    see("status"): ("list", "ls", "topology", "describe", "cluster-info", "alarm list"),
     see("member list"): ("member show", "members", "dsn"),
     see("member set-address", URL): ("member update",),
     see("trigger transfer-leader", to=NODE): ("move-leader", "switchover"),
@@ -26,9 +27,19 @@ _TYPED: Final = {
     see("rolling-restart"): ("restart", "reload", "rollout"),
     see("runtime-config", help=True): ("pause", "show-config", "edit-config"),
     Advice(see("runs resume", RUN), "for elections", Command("runtime-config", help=True)): ("resume",),
-    see("watch"): ("events", "logs"),
+    see("watch"): ("events",),
+    Advice(
+        "on a node's machine",
+        OtherCommand("journalctl", u=SERVICE),
+        "for the log files of a local cluster",
+        Command("dev status"),
+        "for past elections and changes",
+        Command("history"),
+    ): ("log", "logs"),
+    Advice(see("status"), "to change the leader", Command("trigger transfer-leader", to=NODE)): ("leader",),
+    Advice(see("member list"), "or", Command("trigger", help=True)): ("operator",),
     see("health", wait=True): ("wait",),
-    see("defragment"): ("defrag",),
+    Advice("on etcd", Command("defragment"), "raft_engine needs no defragmentation"): ("defrag",),
     see("compact", upto=Placeholder("REVISION")): ("compaction",),
     see("alarm clear"): ("alarm disarm",),
     see("token", help=True): ("auth", "user", "role"),
@@ -40,7 +51,12 @@ _TYPED: Final = {
     see("context show"): ("config current-context",),
     see("context add", NAME, endpoint=URL): ("config set-context",),
     see("context remove", NAME): ("config delete-context",),
-    Advice("the option is --endpoint URL"): ("--endpoints",),
 }
 EQUIVALENTS: Final = {typed: ours for ours, theirs in _TYPED.items() for typed in theirs}
 """The raftctl equivalent of each foreign command or option, by the words that the user typed after `raftctl`."""
+_SPELLINGS: Final = {"del": "delete", "ls": "list", "endpoints": "endpoint"}
+
+
+def our_spelling(name: str) -> str:
+    """Return the name of a command or an option, given a spelling of another tool that can mean nothing else."""
+    return _SPELLINGS.get(name, name)

@@ -19,7 +19,16 @@ class Shell(enum.StrEnum):
 
 
 def completion(session: Session, shell: Annotated[Shell, argument("SHELL", "bash, zsh, fish or powershell.")]) -> None:
-    """Print the completion script of a shell."""
+    """Print the completion script of a shell.
+
+    To install it, add one line to the shell's startup file.
+
+    In ~/.bashrc: `source <(raftctl completion bash)`
+
+    In ~/.zshrc, after compinit: `source <(raftctl completion zsh)`
+
+    In ~/.config/fish/config.fish: `raftctl completion fish | source`
+    """
     text = script(shell.value)
     session.output.show(
         "completion", {"shell": shell.value, "script": text}, [Verbatim(text.rstrip("\n"))], names=[shell.value]

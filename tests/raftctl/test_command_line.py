@@ -133,3 +133,27 @@ def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
 
 def test_an_option_without_its_value_points_to_the_help_of_its_command(raftctl):
     assert "raftctl kv delete --help" in raftctl("kv delete a/ --prefix", code=2).err
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours"),
+    [
+        ("kv ls", "kv list"),
+        ("kv del a", "kv delete a"),
+        ("snapshot ls", "snapshot list"),
+        ("token ls --help", "token list --help"),
+        ("--endpoints=http://127.0.0.1:9101,http://127.0.0.1:9102 nodes", "nodes"),
+        ("nodes --endpoints http://127.0.0.1:9101", "nodes"),
+    ],
+)
+def test_an_unambiguous_spelling_is_accepted(cluster, raftctl, theirs, ours):
+    assert raftctl(theirs).out == raftctl(ours).out
+
+
+def test_a_key_keeps_its_spelling(cluster, raftctl):
+    assert raftctl("kv put ls del -o json").data["key"] == "ls"
+
+
+def test_the_help_lists_all_six_triggers(raftctl):
+    listed = {line.split()[0] for line in raftctl("trigger --help").out.splitlines() if line.startswith("  ")}
+    assert {"elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert"} <= listed
