@@ -112,7 +112,7 @@ def test_the_quick_start(script):
     script.follow(comparing(QUICKSTART, "Purge the log"))
     script.follow(comparing(QUICKSTART, "Rebuild a node"))
     directory = script.data("raftctl dev status")["directory"]
-    script.follow(comparing(QUICKSTART, "Empty a node by hand"), words={"~/.local/state/raftctl/dev": directory})
+    script.follow(comparing("rejoin.md", "Empty a node by hand"), words={"~/.local/state/raftctl/dev": directory})
     script.run("raftctl verify")
     assert script.run("raftctl kv get greeting").stdout.strip() == "again"
     script.follow(comparing(QUICKSTART, "Clean up"))
