@@ -18,6 +18,7 @@ from typing import Any, Final, Self
 
 from raftctl import signals
 from raftctl.checks.limits import tolerates
+from raftctl.cluster.majority import majority
 from raftctl.output.folding import folded
 from raftctl.output.tables import Column, Table, Tone, paint, plain
 from raftctl.text import human_ms, printable
@@ -81,7 +82,10 @@ def _leader(sample: Sample) -> str:
 def _quorum(sample: Sample) -> str:
     contact_ms = sample.last_quorum_acked_ms_ago
     heard = "" if contact_ms is None else f"; last quorum contact {human_ms(contact_ms)} ago"
-    return f"{sample.up} of {sample.voters} voters up, {tolerates(sample.failure_tolerance)}{heard}"
+    up = f"{sample.up} of {sample.voters} voters up"
+    if sample.voters and sample.up < majority(sample.voters):
+        return f"{up}, {majority(sample.voters)} needed for a quorum{heard}"
+    return f"{up}, {tolerates(sample.failure_tolerance)}{heard}"
 
 
 def _commit(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> str:
