@@ -22,9 +22,10 @@ from rich.text import Text
 
 from scripts import demo
 from tests.browser import chromium
+from tests.screens import left_on_screen
 
 IMAGES: Final = demo.ROOT / "docs" / "images"
-COLUMNS: Final = 100
+COLUMNS: Final = 80
 QUESTION: Final = re.compile(rb"to continue:(\x1b\[\d*m)* \Z")
 
 
@@ -57,7 +58,7 @@ def on_a_terminal(line: str) -> str:
                     terminal.write(b"dev\n")
     if process.returncode:
         raise demo.DemoError(f"raftctl {line} exited with {process.returncode}:\n{shown.decode()}")
-    return shown.decode().replace("\r\n", "\n").replace(str(demo.PLACE / "state"), "~/.local/state/raftctl")
+    return left_on_screen(shown.decode())
 
 
 def draw_terminal(line: str) -> None:

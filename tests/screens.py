@@ -36,6 +36,11 @@ def on_terminal(line: str, environment: dict[str, str]) -> tuple[int, str]:
     return process.returncode, shown.decode().replace("\r\n", "\n")
 
 
+def left_on_screen(shown: str) -> str:
+    """Return the output without the status lines that were erased."""
+    return re.sub(r"[^\r\n]*\r +\r", "", shown).replace("\r\n", "\n")
+
+
 def assert_fits(shown: str) -> None:
     """It fits 80 x 24 below the command line, in plain words. Only a command or path is wider."""
     lines = shown.splitlines()

@@ -24,7 +24,8 @@ class ProgressBar:
     Work may have several phases. They share the bar, which never moves back.
     """
 
-    def __init__(self, *, quiet: bool, color: bool, title: str = "catching up") -> None:
+    def __init__(self, *, quiet: bool, color: bool, title: str = "catching up", stays: bool = True) -> None:
+        self._stays = stays
         self._quiet = quiet
         self._title = title
         self._bar: Progress | None = None
@@ -42,9 +43,10 @@ class ProgressBar:
 
             console = Console(stderr=True, no_color=not self._color, highlight=False)
             bar = BarColumn(bar_width=16, complete_style="green", finished_style="green")
-            room = max(1, console.width - 32)  # an echoed ^C must fit behind the text, or the wrong line is erased
+            room = max(1, console.width - 26)  # an echoed ^C must fit behind the text, or the wrong line is erased
             text = TextColumn("{task.description}", table_column=Column(max_width=room, no_wrap=True))
-            columns = (TextColumn(" " * 5), bar, TextColumn("{task.completed:>3.0f} %"), text)
+            # The bar covers all phases and the text only one, so a percentage beside the text would seem to contradict it.
+            columns = (TextColumn(" " * 5), bar, text)
             self._bar = Progress(*columns, console=console, transient=True)
             self._bar.add_task(self._title)
             try:
@@ -79,10 +81,10 @@ class ProgressBar:
         self._show(min(99, int(self._share * 100)), amount + self._time_left(), as_line=is_due)
 
     def finish(self) -> None:
-        """Show 100 %, and leave the bar on the screen."""
+        """Show 100 %, and leave the bar on the screen if it `stays`."""
         self._show(100, "done", as_line=self._printed_at is not None)
         if self._bar is not None:
-            self._bar.live.transient = False
+            self._bar.live.transient = not self._stays
 
     def _show(self, percent: int, text: str, *, as_line: bool) -> None:
         if self._bar is not None:

@@ -20,6 +20,7 @@ from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError, with_reasons
 from raftctl.output import document, streams
 from raftctl.output.folding import folded, folded_step
+from raftctl.output.status_line import StatusLine
 from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
 from raftctl.text import printable
 
@@ -61,6 +62,7 @@ class Output:
         self.reports_change = False
         """Whether the command may change something, so that its documents have `data.changed`."""
         self._lost_by: streams.OutputLostError | None = None
+        self.status_line = StatusLine()
 
     # -- data --------------------------------------------------------------------------------------
 
@@ -272,36 +274,55 @@ class Output:
     def for_people(self) -> bool:
         return self._settings.output in {OutputFormat.TABLE, OutputFormat.WIDE}
 
+    @property
+    def is_brief(self) -> bool:
+        """Whether details are left out: a person reads the output on a terminal, and no option asks for another form."""
+        flags = self._settings.flags
+        if self._settings.output is not OutputFormat.TABLE or flags.verbose or flags.quiet:
+            return False
+        return sys.stdout.isatty() and sys.stderr.isatty()
+
     # -- everything else ---------------------------------------------------------------------------
 
     def note(self, part: Part) -> None:
         """Print a progress note on stderr. With `-o json` stderr holds only the error document."""
         if self.for_people and not self._settings.flags.quiet:
-            _write_stderr(self._drawn(part, sys.stderr))
+            self._write_stderr(self._drawn(part, sys.stderr))
+
+    def status(self, text: str) -> None:
+        """Show what is being done, in place of the previous status. Call it only if the output `is_brief`."""
+        self.status_line.show(printable(text), terminal_columns(sys.stderr))
+
+    def _write_stderr(self, text: str) -> None:
+        self.status_line.keep()
+        sys.stderr.write(text + "\n")
+        sys.stderr.flush()
 
     def event(self, kind: str, data: object) -> None:
         """With `--progress`, print a document on one line of stderr. People get notes instead."""
         if self._settings.flags.progress and not self.for_people:
             whole = document.document(kind, self._settings.context_name, data, (), document.now())
-            _write_stderr(document.as_text(whole, indent=None))
+            self._write_stderr(document.as_text(whole, indent=None))
 
     def progress(self, title: str = "catching up", *, hidden: bool = False) -> ProgressBar:
         """Return a progress bar. The bar is shown only if progress notes are shown, and it is not `hidden`."""
         quiet = hidden or self._settings.flags.quiet or not self.for_people
-        return ProgressBar(quiet=quiet, color=self._colors(sys.stderr), title=title)
+        stays = not self.status_line.is_shown  # a bar that replaces the status line disappears as that line would
+        self.status_line.erase()
+        return ProgressBar(quiet=quiet, color=self._colors(sys.stderr), title=title, stays=stays)
 
     def say(self, part: Part) -> None:
         """Print text that the user must read before answering. With `-o json`, print the text only if stderr
         is a terminal.
         """
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
-            _write_stderr(self._drawn(part, sys.stderr))
+            self._write_stderr(self._drawn(part, sys.stderr))
 
     def warn(self, *parts: Hint) -> None:
         """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`."""
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
         if self.for_people and not self._settings.flags.quiet:
-            _write_stderr(self._steps("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
+            self._write_stderr(self._steps("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""
@@ -324,16 +345,16 @@ class Output:
             )
             whole = document.error_document(error, with_reasons(summary, error.reasons), hint, context)
             whole |= document.with_advice(error.fields, self.aim)
-            _write_stderr(document.as_text(whole, indent=indent))
+            self._write_stderr(document.as_text(whole, indent=indent))
             return
         # A failed check has a colon of its own, so even a single one gets its own line.
         below = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
         first = f"{summary}:" if below else with_reasons(summary, error.reasons)
-        _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
+        self._write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
         for reason in below:
-            _write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
+            self._write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
-            _write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))
+            self._write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))
 
     @property
     def colors_stdout(self) -> bool:
@@ -363,8 +384,3 @@ def terminal_columns(stream: TextIO) -> int:
         return os.get_terminal_size(stream.fileno()).columns or 80
     except (OSError, ValueError):
         return 80
-
-
-def _write_stderr(text: str) -> None:
-    sys.stderr.write(text + "\n")
-    sys.stderr.flush()

@@ -142,6 +142,12 @@ class Plan(action.Plan, frozen=True, kw_only=True):
         return [Advice(one) for one in (*self.steps, *self.notes)]
 
 
+class Detail(str):
+    """A line of a receipt that a terminal shows only with `-o wide`."""
+
+    __slots__ = ()
+
+
 def _nothing(_run: Run) -> None:
     """Check nothing."""
 
@@ -330,6 +336,8 @@ class Run:
         self.is_abort_refused = False
         """Whether the run ends only because it was too late for `runs abort`, so that nothing has failed."""
         self._step = ""
+        self._title = "Check the driver"
+        """What the run is doing. Before its first step, a run only tries its tools."""
         self._guarded: tuple[str, Rules | None] = ("", None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
@@ -404,7 +412,23 @@ class Run:
 
     def quote(self, line: str) -> None:
         """Show a command that a step runs, or a line of its output."""
-        self.output.note(f"      | {line}")
+        if self._is_brief and not self.progress.undoing:
+            self.output.status(f"{self._title}: {line}")
+        else:
+            self.output.note(f"      | {line}")
+
+    @property
+    def _is_brief(self) -> bool:
+        """Whether the steps share one line of the terminal, so that the long plan of a rebuild stays in view."""
+        return self.runbook.rebuilds and self._journal is not None and self.output.is_brief
+
+    def _announce(self, title: str) -> None:
+        """Show the title of the step that begins."""
+        self._title = title
+        if self._is_brief:
+            self.output.status(title)
+        else:
+            self.output.note(self.output.tone(title, Tone.STRONG))
 
     def remember(self, outcome: str = "unfinished") -> None:
         """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
@@ -544,6 +568,7 @@ class Run:
                     self._do(step, f"[{number}/{len(steps)}] {step.title}")
         except (CtlError, KeyboardInterrupt) as error:
             raise self._failed(current, error) from error
+        self.output.status_line.erase()
 
     def _do(self, step: Step, title: str) -> None:
         self._lock.keep()
@@ -556,7 +581,7 @@ class Run:
             self.state.is_attempt = True
             self.remember()
         # Printed after the lock is written, so that `status` is never behind the output.
-        self.output.note(self.output.tone(title, Tone.STRONG))
+        self._announce(title)
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
         # Other drivers change the node without a request that raftctl could track.
         self.session.changes.has_changed |= step.driver not in {"", "http"}
@@ -564,7 +589,7 @@ class Run:
         step.verify(self)
         self.write("step_done", step=step.name, facts=self._unsaved(), summary=summary)
         self.is_resumed = False
-        if summary:
+        if summary and not self._is_brief:
             self.output.note(f"      {summary}")
 
     def _failed(self, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftctl.config.locking import replace_file
-from raftctl.runbook.framework import Runbook
+from raftctl.runbook.framework import Detail, Runbook
 from raftctl.runbook.journal import Journal, RunFile, read_run
 from raftctl.session import Session
 from raftctl.text import printable
@@ -61,9 +61,12 @@ def check_receipt(run: RunFile) -> dict[str, Any] | None:
 
 def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path: Path | None) -> None:
     """Print the receipt. `path` is the receipt's file, or None if the file could not be written."""
-    lines = [printable(line) if isinstance(line, str) else line for line in runbook.receipt_lines(data)]
+    lines = list(runbook.receipt_lines(data))
     kept: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:
         kept = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
-        lines += [f"  receipt:   {path}", f"  file hash: {kept['sha256']}"]
+        lines += [Detail(f"  receipt:   {path}"), Detail(f"  file hash: {kept['sha256']}")]
+    if session.output.is_brief:
+        lines = [line for line in lines if not isinstance(line, Detail)]
+    lines = [printable(line) if isinstance(line, str) else line for line in lines]
     session.output.show("receipt", data | {"receipt": kept}, lines, names=[data["run"]])

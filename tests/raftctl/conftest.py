@@ -9,6 +9,7 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -114,6 +115,23 @@ def threads(cluster: FakeCluster):
     """
     with ThreadPoolExecutor(parallel.AT_ONCE_MAX) as pool, mock.patch.object(parallel, "in_background", pool.submit):
         yield
+
+
+@pytest.fixture
+def screen(raftctl, monkeypatch):
+    """Run a command on a terminal, answer no by default, and return the exit code and the screen."""
+
+    def run(line, answer=""):
+        monkeypatch.setenv("COLUMNS", "80")
+        monkeypatch.setenv("NO_COLOR", "1")
+        monkeypatch.setenv("TERM", "dumb")
+        monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: answer))
+        monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+        monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+        result = raftctl(line, code=None)
+        return result.code, result.out + result.err
+
+    return run
 
 
 @pytest.fixture

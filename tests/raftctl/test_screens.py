@@ -43,22 +43,6 @@ def cluster(cluster, clock):
     return cluster
 
 
-@pytest.fixture
-def screen(raftctl, monkeypatch):
-    """Run a command on a terminal, answer no, and return the exit code and the screen."""
-
-    def run(line):
-        monkeypatch.setenv("COLUMNS", "80")
-        monkeypatch.setenv("NO_COLOR", "1")
-        monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: ""))
-        monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-        monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-        result = raftctl(line, code=None)
-        return result.code, result.out + result.err
-
-    return run
-
-
 @pytest.mark.parametrize("line", CHANGES)
 def test_a_question_fits_with_its_plan(cluster, screen, line):
     code, shown = screen(line)

@@ -24,7 +24,7 @@ from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
@@ -233,7 +233,9 @@ class FinishRecovery(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         proofs = [*data["proofs"].values()]
-        proved = [f"  proof:     {one['algorithm']} {one['digest']} on {len(proofs) + 1} nodes" for one in proofs[:1]]
+        proved = [
+            Detail(f"  proof:     {one['algorithm']} {one['digest']} on {len(proofs) + 1} nodes") for one in proofs[:1]
+        ]
         unproved: list[Part] = [no_proof(one) for one in proofs if not one.get("equal", True)]
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",

@@ -39,7 +39,7 @@ from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
@@ -565,9 +565,11 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
     return [
         f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
-        f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {data['node']} and on {where}",
-        f"             {proof['digest']}",
-        f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{shipped}",
+        Detail(
+            f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {data['node']} and on {where}"
+        ),
+        Detail(f"             {proof['digest']}"),
+        Detail(f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{shipped}"),
     ]
 
 
@@ -575,6 +577,6 @@ def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
     barrier = msgspec.convert(data["barrier"], BarrierReply)
     where = data["retired_to"] or "in its data directory, under an unknown name"
     return [
-        f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}",
+        Detail(f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}"),
         "  old data:  " + ("deleted" if data.get("discarded") else f"{where} (kept on the node until you remove it)"),
     ]

@@ -38,7 +38,7 @@ from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, with_own_driver
 from raftctl.runbook.drivers.interface import status_if_up
-from raftctl.runbook.framework import Plan, Run, Step
+from raftctl.runbook.framework import Detail, Plan, Run, Step
 from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
@@ -310,4 +310,4 @@ class RejoinBlank(Rebuild):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         old = ", ".join(incarnation[:8] for incarnation in data["old_lives"])
-        return [*proof_lines(data), f"  incarnation: {data['incarnation'][:8]} replaces {old}"]
+        return [*proof_lines(data), Detail(f"  incarnation: {data['incarnation'][:8]} replaces {old}")]

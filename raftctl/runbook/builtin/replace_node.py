@@ -36,7 +36,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.rejoin import rollback_note
-from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
@@ -240,7 +240,7 @@ class ReplaceNode(Runbook):
             return [f"{votes}.", no_proof(proof), left]
         return [
             f"{votes}, and its data equals the leader's.",
-            f"  proof:     {proof['algorithm']} {proof['digest']}",
-            f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
+            Detail(f"  proof:     {proof['algorithm']} {proof['digest']}"),
+            Detail(f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}"),
             left,
         ]

@@ -32,7 +32,7 @@ from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, MemberDriver
 from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
@@ -312,7 +312,7 @@ class EtcdRejoin(Runbook):
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [
             f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and has the same data as the other members.",
-            f"  id:        {data['new_id']} (was {data['old_id']})",
+            Detail(f"  id:        {data['new_id']} (was {data['old_id']})"),
             f"  snapshot:  {data['backup']}",
             f"  note:      {KEPT_SNAPSHOT}",
         ]
