@@ -15,11 +15,13 @@ from rows import TIMEOUTS, Options, Row, turns, wait_for_all
 from systems import BenchError, Etcd, Ours, System, etcd_binaries, installed_build
 
 SECONDS = 10.5
+GOAL = "1 s"
 
 
 def frozen_disk(options: Options) -> Iterator[Row]:
     """fsfreeze of the leader's disk: how long no write succeeds (needs root)."""
-    row = Row("frozen disk of the leader: time without a successful write (median)", "ms", {}, below=True)
+    row = Row("frozen disk of the leader: time without a successful write (median)", "ms", {GOAL: 1.0}, below=True)
+    row.samples[GOAL] = [1000.0] * options.rounds
     etcds = {f"etcd {version}": binary for version, binary in etcd_binaries().items()}
     for name in turns(["ours", *etcds], options.rounds):
         row.add(name, _pause_ms(Etcd(etcds[name], TIMEOUTS) if name in etcds else Ours(TIMEOUTS, tree=installed_build())))

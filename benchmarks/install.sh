@@ -1,7 +1,7 @@
 #!/bin/sh
 # Makes .bench/venv, in which everything is measured: our packages, the peers from PyPI, what draws the plots. Its Python is the
 # distribution's if it is new enough, because that is the one most services run on and it is built with profile-guided
-# optimisation, which a Python that pyenv compiled is not; BENCH_PYTHON names another one. Installs etcd, ZooKeeper, wrk and h2load from
+# optimisation, which a Python that pyenv compiled is not; BENCH_PYTHON names another one. Installs etcd, ZooKeeper, strace, wrk and h2load from
 # Debian where that is possible, and makes the compiled build where there is a C compiler. Nothing outside this directory is touched, except Debian packages (as root only).
 set -u
 cd "$(dirname "$0")/.." || exit 1
@@ -14,7 +14,7 @@ missing=""
 [ -e /usr/include/sqlite3ext.h ] || missing="$missing libsqlite3-dev"
 [ -e /usr/include/zlib.h ] || missing="$missing zlib1g-dev"
 [ -e /usr/share/java/zookeeper.jar ] || missing="$missing zookeeper"
-for pair in wrk:wrk h2load:nghttp2-client etcd:etcd-server etcdctl:etcd-client; do
+for pair in strace:strace wrk:wrk h2load:nghttp2-client etcd:etcd-server etcdctl:etcd-client; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
 done
 if [ -z "${BENCH_PYTHON:-}" ] && ! makes_environments /usr/bin/python3; then

@@ -52,7 +52,7 @@ from operators import OperatedEtcd, OperatedOurs, until
 from rows import Group, Options, Row, trees_of
 from soak_samples import MIB, disk_bytes
 from surroundings import about
-from systems import WORK, BenchError, etcd_binaries, peak_mib
+from systems import WORK, BenchError, newest_etcd, peak_mib
 
 ENTRIES_MIN: Final = 11_000
 """Single puts follow the load until the log has so many entries: etcd then shortens its log."""
@@ -94,7 +94,7 @@ WORST_SECOND: Final = "the worst second of those puts"
 MEAN: Final = "our mean"
 ROWS: Final = {
     "rejoin, until a voter": Wanted("ms", {ETCD: 0.5}, {ETCD: 0.7}, COPY),
-    "rejoin, until compared": Wanted("ms", {ETCD: 0.5}, {ETCD: 1}, COPY),
+    "rejoin, until compared": Wanted("ms", {ETCD: 0.45}, {ETCD: 1}, COPY),
     "backup": Wanted("ms", {ETCD: 0.9}, {ETCD: 0.5}, COPY),
     "verify a backup": Wanted("ms", {ETCD: 0.75}, {HASH: 2.5}, HASH),
     "restore, until it serves": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.6}, COPY),
@@ -165,6 +165,13 @@ class Session:
                 cluster.kill(number)
             self.restore()
 
+    def measure_rejoin(self) -> None:
+        """Start the cluster, fill it and measure nothing but a rejoin."""
+        with self._step("the cluster"), self._cluster:
+            self.fill()
+            self._cluster.shorten_log()
+            self.rejoin()
+
     def fill(self, digits: Container[int] = range(10)) -> None:
         """Write the keys whose numbers end in `digits`: in random order, in large batches over four connections."""
         cluster, (keys, value_bytes), begun = self._cluster, self._size, time.perf_counter()
@@ -207,11 +214,16 @@ class Session:
             self._timed("backup", partial(cluster.backup, self._file), after_put=True)
             _hashed(self._file)  # both are verified from the system's cache
             self._timed("verify a backup", partial(cluster.verify, self._file))
+        with self._step("memory"):
+            self._note("most memory of a node", peak_mib(cluster.processes))
+        self.rejoin()
+
+    def rejoin(self) -> None:
+        """Measure the rebuild of a follower."""
         with self._step("rejoin"):
             self._prepare()
-            self._note("most memory of a node", peak_mib(cluster.processes))
             begun = time.perf_counter()
-            self._note("rejoin, until a voter", 1000 * (cluster.rejoin() - begun))
+            self._note("rejoin, until a voter", 1000 * (self._cluster.rejoin() - begun))
             self._note("rejoin, until compared", 1000 * (time.perf_counter() - begun))
 
     def restore(self) -> None:
@@ -373,8 +385,7 @@ def _keep(path: Path, when: str, figures: dict[str, float]) -> None:
 
 def operations(options: Options) -> Iterator[Row]:
     """Rejoin, backup, restore, digest, snapshot, list, puts and deletion with a million keys and with 1 GiB."""
-    by_age = sorted(etcd_binaries().items(), key=lambda found: [*map(int, re.findall(r"\d+", found[0]))])
-    binaries = {f"etcd {version}": binary for version, binary in by_age[-1:]}  # each one takes a quarter of an hour
+    binaries = newest_etcd()  # each one takes a quarter of an hour
     trees = trees_of(options)
     when = "{date}, {commit}".format_map(about())
     failures = [] if binaries or ETCD not in options.systems else ["there is no etcd (sh benchmarks/install.sh)"]
@@ -390,9 +401,11 @@ def operations(options: Options) -> Iterator[Row]:
             if cluster is not None:
                 print(f" {name}", flush=True)
                 session = Session(cluster, size, partial(_keep, _kept_at(size, name), when))
-                session.measure(
-                    round(7 * options.seconds), repeats=size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1
-                )
+                if options.rejoin_only:
+                    session.measure_rejoin()
+                else:
+                    repeats = size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1
+                    session.measure(round(7 * options.seconds), repeats=repeats)
                 figures[name] = session.figures
                 failures += session.failures
             elif _kept_at(size, name).exists():

@@ -52,6 +52,7 @@ class Options:
     """A commit of ours that is measured as a further peer."""
     sizes: Sequence[str] = ("keys", "bytes")
     systems: Sequence[str] = ("ours", "etcd")
+    rejoin_only: bool = False
     """What the group `operations` measures."""
 
 

@@ -11,7 +11,8 @@ table at the end.
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
 table, and a plot of the ratios. A complete run without options also replaces published.json there,
-from which the manual takes its figures. Exit code 1: a group was not measured, or the results could not be
+from which the manual takes its figures. With `--publish`, a run of some groups replaces only its own rows
+in that file. Exit code 1: a group was not measured, or the results could not be
 kept; 130: interrupted. What was measured before is kept. A missed goal is a result, not an error.
 """
 
@@ -38,12 +39,19 @@ from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
+from slow_rows import SLOW_GROUPS
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
 GROUPS = (
-    ENGINE_GROUPS | {"frozen-disk": frozen_disk} | CONNECT_GROUPS | {"results": results} | COMMAND_GROUPS | OPERATION_GROUPS
+    ENGINE_GROUPS
+    | {"frozen-disk": frozen_disk}
+    | SLOW_GROUPS
+    | CONNECT_GROUPS
+    | {"results": results}
+    | COMMAND_GROUPS
+    | OPERATION_GROUPS
 )
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3
@@ -87,6 +95,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--systems", default="", help='of operations: "ours etcd" (default); one takes the other from its last run'
     )
+    parser.add_argument("--rejoin-only", action="store_true", help="of operations: leave out all but the rejoin")
+    parser.add_argument("--publish", action="store_true", help="replace the measured rows in the manual's results")
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
     options = parser.parse_args(arguments)
@@ -97,6 +107,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"no group{with_tls} is called {unknown[0]!r}; there are: {', '.join(groups)}")
     if options.beside and options.tls != NO_TLS:
         parser.error("--beside measures without TLS; benchmarks/pairs.py --tls compares two clones with it")
+    if options.publish and (options.quick or options.tls != NO_TLS or options.systems):
+        parser.error("--publish needs full rounds of all systems without TLS; leave out --quick, --systems and --tls")
     sizes, systems = options.sizes.split() or (QUICK_SIZES if options.quick else Options.sizes), options.systems.split()
     try:
         list(map(size_of, sizes))
@@ -124,15 +136,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )
     how.sizes, how.systems = sizes, systems or how.systems
+    how.rejoin_only = options.rejoin_only
     rows, trouble, is_interrupted = _measured(chosen, how)
     if rows and (problem := write(rows, how, stem, load_before)):
         trouble.append(problem)
     if not trouble and options == parser.parse_args([]):
         print(f"published: {shutil.copyfile(f'{stem}.json', stem.with_name(PUBLISHED)).relative_to(ROOT)}")
+    elif not trouble and options.publish:
+        _publish_rows(Path(f"{stem}.json"), stem.with_name(PUBLISHED))
     _show_goals(rows)
     for each in trouble:
         print(f"  not measured, not all of it, or not kept: {each}")
     return 130 if is_interrupted else 1 if trouble else 0
+
+
+def _publish_rows(results: Path, published: Path) -> None:
+    """Put the rows of a partial run into the published results. Each of them says where it was measured."""
+    run, document = (json.loads(path.read_text("utf-8")) for path in (results, published))
+    rows = {row["name"]: row for row in document["rows"]}
+    rows |= {row["name"]: row | {"about": run["about"]} for row in run["rows"]}
+    published.write_text(json.dumps(document | {"rows": list(rows.values())}, indent=1, ensure_ascii=False) + "\n", "utf-8")
+    print(f"published: {len(run['rows'])} rows in {published.relative_to(ROOT)}; make fix puts them into the manual")
 
 
 def _show_goals(rows: list[Row]) -> None:

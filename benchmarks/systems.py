@@ -12,6 +12,7 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -22,7 +23,7 @@ import sysconfig
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Self
 
@@ -91,6 +92,8 @@ class System:
         self.directory = WORK / "data" / f"{self.name}-{os.getpid()}-{id(self):x}"
         self.processes: list[subprocess.Popen[bytes]] = []
         self.urls: list[str] = []
+        self.peer_address: Callable[[int], str] = "127.0.0.1:{}".format
+        """Returns the address at which the other nodes reach a node's port. It is called once for each node."""
 
     def __enter__(self) -> Self:
         shutil.rmtree(self.directory, ignore_errors=True)
@@ -244,9 +247,8 @@ class Ours(System):
         count = self.count
         ports = free_ports(2 * count)
         self.urls = [f"{self.scheme}://127.0.0.1:{port}" for port in ports[:count]]
-        members = "\n".join(
-            f'{n + 1} = {{ management = "{self.urls[n]}", raft = "127.0.0.1:{ports[count + n]}" }}' for n in range(count)
-        )
+        peers = [self.peer_address(port) for port in ports[count:]]
+        members = "\n".join(f'{n + 1} = {{ management = "{self.urls[n]}", raft = "{peers[n]}" }}' for n in range(count))
         raft = ""
         if self.timeouts is not None:
             heartbeat, election = self.timeouts
@@ -258,6 +260,7 @@ class Ours(System):
             text = (
                 f'cluster = "{CLUSTER}"\nnode_id = {n + 1}\ndata_dir = "n{n + 1}"\n[listen]\n'
                 f'management = "127.0.0.1:{ports[n]}"\nraft = "127.0.0.1:{ports[count + n]}"\n'
+                f'[advertise]\nraft = "{peers[n]}"\n'
                 f"[bootstrap.members]\n{members}\n[raft]\n{raft}{self.settings}\n"
             )
             (self.directory / f"{n}.toml").write_text(text + self._tls_table(n + 1))
@@ -315,14 +318,16 @@ class Etcd(System):
     def prepare(self) -> None:
         ports = free_ports(6)
         self.urls = [f"{self.scheme}://127.0.0.1:{port}" for port in ports[:3]]
-        self._peers = [f"{'http' if self.tls == NO_TLS else 'https'}://127.0.0.1:{port}" for port in ports[3:]]
+        scheme = "http" if self.tls == NO_TLS else "https"
+        self._listens = [f"{scheme}://127.0.0.1:{port}" for port in ports[3:]]
+        self._peers = [f"{scheme}://{self.peer_address(port)}" for port in ports[3:]]
         self._ids: dict[int, int] = {}
 
     def command(self, number: int) -> list[str]:
         cluster = ",".join(f"n{n}={peer}" for n, peer in enumerate(self._peers))
         words = [self.binary, "--name", f"n{number}", "--data-dir", f"n{number}", "--log-level", "error"]
         words += ["--listen-client-urls", self.urls[number], "--advertise-client-urls", self.urls[number]]
-        words += ["--listen-peer-urls", self._peers[number], "--initial-advertise-peer-urls", self._peers[number]]
+        words += ["--listen-peer-urls", self._listens[number], "--initial-advertise-peer-urls", self._peers[number]]
         words += ["--initial-cluster", cluster, "--initial-cluster-token", self.directory.name]
         if self.timeouts is not None:
             words += ["--heartbeat-interval", str(self.timeouts[0]), "--election-timeout", str(self.timeouts[1])]
@@ -423,3 +428,9 @@ def etcd_binaries() -> dict[str, str]:
             if text.startswith("etcd Version: "):
                 found.setdefault(text.split()[2], candidate)
     return found
+
+
+def newest_etcd() -> dict[str, str]:
+    """Return the newest etcd by its name in the rows, or nothing if there is no etcd."""
+    by_age = sorted(etcd_binaries().items(), key=lambda found: [*map(int, re.findall(r"\d+", found[0]))])
+    return {f"etcd {version}": binary for version, binary in by_age[-1:]}

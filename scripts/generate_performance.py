@@ -7,7 +7,7 @@ import json
 import math
 import re
 import statistics
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -18,9 +18,10 @@ PAGE: Final = Path("docs/performance.md")
 README: Final = Path("README.md")
 PLOT: Final = Path("docs/images/etcd.svg")
 PUBLISHED: Final = Path("benchmarks/results/published.json")
-"""The last complete run of `make bench`."""
+"""The last complete run of `make bench`. A row that a later run has replaced has its own `about`."""
 
 _CONNECT: Final = "connect: "
+_SLOW: Final = "slow: "
 _ZOOKEEPER: Final = "ZooKeeper with kazoo"
 _AT_LEADER: Final = f"{_ZOOKEEPER} at its leader"
 _GRPC: Final = "best etcd gRPC"
@@ -64,11 +65,22 @@ class Row:
         """Return the median with its unit, or "" if the system was not measured."""
         if system not in self.data["samples"]:
             return ""
-        value, unit = statistics.median(self.data["samples"][system]), self.data["unit"]
+        is_bound = any(note.startswith(f"{system}: not finished") for note in self.data.get("notes", ()))
+        return ("at least " if is_bound else "") + self._with_unit(statistics.median(self.data["samples"][system]))
+
+    def _with_unit(self, value: float) -> str:
+        unit = self.data["unit"]
         if unit == "ms" and value >= 1000:
             value, unit = value / 1000, "s"
         number = f"{value:,.0f}" if value >= 20 or value == int(value) else f"{value:.1f}"
-        return f"{number}/s" if unit == "1/s" else f"{number} {unit}"
+        if unit == "times":
+            return f"{value:.2f}{self.footnote}"
+        return (f"{number}/s" if unit == "1/s" else f"{number} {unit}") + self.footnote
+
+    @property
+    def footnote(self) -> str:
+        """The sign of a row that was measured after the complete run."""
+        return " †" if "about" in self.data else ""
 
     def ratio(self, peer: str | None) -> str:
         """Return ours divided by the peer's, or "" if the peer was not measured."""
@@ -110,12 +122,13 @@ def pages() -> dict[Path, str]:
     """Return the text of the page, the README and the plot."""
     run = json.loads(PUBLISHED.read_text("utf-8"))
     rows = {row["name"]: Row(row) for row in run["rows"]}
-    number, is_early, _ = run["about"]["version"].partition(".dev")
-    version = f"a development version of {number}" if is_early else f"version {number}"
+    version = _version(run["about"])
     source = f"[{PUBLISHED.name}](../{PUBLISHED})"
     blocks = {
-        "run": f"The tables were measured with **{version}** on {run['about']['machine']}. {source} has every round.",
+        "run": f"The tables were measured with **{version}** on {run['about']['machine']}. {source} has every round."
+        + _footnote(rows.values(), with_machine=True),
         "etcd": table(("measurement", "ours", "etcd", "÷ etcd", "etcd's interface", "÷ upper bound"), _rates(rows)),
+        "slow": _slow(_below(rows, _SLOW)),
         "connect": table(
             ("calls", "ours", "kazoo at a follower", "ratio", "kazoo at the leader", "ratio"),
             ([name, *row.cells(_ZOOKEEPER, _AT_LEADER)] for name, row in _below(rows, _CONNECT).items()),
@@ -131,6 +144,24 @@ def pages() -> dict[Path, str]:
         README: filled(README, {"headline": _headline(rows, version)}),
         PLOT: _plot(rows, version),
     }
+
+
+def _version(about: dict[str, Any]) -> str:
+    number, is_early, _ = about["version"].partition(".dev")
+    return f"a development version of {number}" if is_early else f"version {number}"
+
+
+def _footnote(rows: Iterable[Row], *, with_machine: bool = False) -> str:
+    """Return a further line that explains the rows of later runs, or "" if there are none."""
+    later = [row.data["about"] for row in rows if row.footnote]
+    sources = {_version(about) + (f" on {about['machine']}" if with_machine else "") for about in later}
+    return f"\n† marks a separate run of {' or '.join(sorted(sources))}." if sources else ""
+
+
+def _slow(rows: dict[str, Row]) -> str:
+    if not rows:
+        return "The published results do not include these rows."
+    return table(("measurement", "ours", "etcd", "÷ etcd"), ([name, *row.cells()] for name, row in rows.items()))
 
 
 def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
@@ -174,7 +205,7 @@ def _headline(rows: dict[str, Row], version: str) -> str:
         cells.append((title, row.figure(), f"{row.figure(row.best_peer)} ({peer})"))
     heading = (
         f"These figures are for the [compiled build](docs/raft-engine.md#the-compiled-build) of {version}, with three nodes\n"
-        f"on two virtual cores and fsync on both sides.\n{_GATEWAY_NOTE}"
+        f"on two virtual cores and fsync on both sides.\n{_GATEWAY_NOTE}{_footnote(shown.values())}"
     )
     return f"{heading}\n\n{table(('measurement', 'raft_engine', 'peer'), cells)}"
 
@@ -207,7 +238,7 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
                 label = "about equal" if label.startswith("1.0") else label
                 caption = f"{name} ({row.interface})" if row.interface else name
                 parts += [
-                    f'<text x="28" y="{y}">{html.escape(caption)}</text>',
+                    f'<text x="28" y="{y}">{html.escape(caption)}{row.footnote}</text>',
                     f'<rect x="{middle + min(width, 0):.0f}" y="{y - 11}" width="{abs(width):.0f}" height="14" fill="{colour}"/>',
                     f'<text x="{middle + max(width, 0) + 6:.0f}" y="{y}" font-size="12" fill="#52606d">{label}</text>',
                 ]
@@ -216,7 +247,7 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 840 {y + 48}" width="840" font-family="system-ui, sans-serif"',
             ' font-size="13" fill="#1f2933"><rect width="100%" height="100%" rx="8" fill="#fff"/>',
             f'<text x="16" y="28" font-size="16" font-weight="600">raft_engine and its peers, with the compiled build of {version}</text>',
-            '<text x="16" y="48" fill="#52606d">Three nodes on two cores. The scale is logarithmic.</text>',
+            f'<text x="16" y="48" fill="#52606d">Three nodes on two cores. The scale is logarithmic.{_footnote(all_rows.values())}</text>',
             f'<text x="{middle - 8}" y="68" text-anchor="end" fill="#b45a00">← the peer is better</text>',
             f'<text x="{middle + 8}" y="68" fill="#2f6fde">raft_engine is better →</text>',
             f'<path d="M{middle} 56V{y + 8}" stroke="#9aa5b1"/>',

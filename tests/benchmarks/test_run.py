@@ -104,6 +104,15 @@ def test_only_a_complete_run_without_options_is_published(results, monkeypatch, 
     assert (results / "published.json").exists() == (not words and ill not in groups)
 
 
+def test_a_partial_run_replaces_only_its_rows_and_names_their_origin(results, monkeypatch):
+    published = results / "published.json"
+    published.write_text(json.dumps({"about": {"commit": "old"}, "rows": [{"name": "appends"}, {"name": "reads"}]}))
+    measuring(monkeypatch, fine, ill)
+    assert run.main(["group-1", "--publish"]) == 0
+    document = json.loads(published.read_text("utf-8"))
+    assert [row.get("about", document["about"])["commit"] for row in document["rows"]] == ["abc", "old"]
+
+
 def test_a_peer_that_answers_nothing_leaves_the_others_measured(results, monkeypatch, capsys):
     def silent(_how: Options) -> Iterator[Row]:
         """What has no peer to compare with."""
@@ -166,6 +175,8 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "library",
         "snapshot-stall",
         "frozen-disk",
+        "slow-elections",
+        "narrow-links",
         "connect",
         "results",
         "command-line",
