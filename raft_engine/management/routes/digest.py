@@ -96,7 +96,8 @@ async def digest(call: Call) -> Reply:
 @routes.add(
     "POST /v1/digest/prepare",
     Role.OPERATE,
-    "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node a read of its data.",
+    "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node a read of its data. "
+    "The `source` keeps that state for the transfer, and the `target` postpones its digest.",
     replies={200: schema.PrepareDigestReply},
     codes=("precondition_failed",),
 )

@@ -1,8 +1,8 @@
 """Proves that a node's data is complete, by comparing the node's digest with the leader's digest at one log entry.
 
-If the node has installed the leader's database, both nodes already have the digest: the node read every row
-before it installed the file, and the leader read its own database meanwhile. Otherwise a new entry marks the
-state to compare.
+If the node has installed the leader's database, both nodes hash that state anyway: the node when it installs
+the file, and the leader for the source check or during the transfer. Otherwise a new entry marks the state to
+compare.
 Source: docs/rejoin.md.
 """
 
