@@ -14,8 +14,11 @@ Rules:
    a snapshot from the leader's disk cannot get the probe. It counts if it answers and reports no stall.
 5. For a while after a stall, a voter ranks like a drained one. A voter that is not fully fit takes
    over only from a leader that cannot apply the probe. So leadership does not circle among slow disks.
+6. A leader whose log suddenly hangs does not wait for the stall. It probes after a fifth of the timeout,
+   but not before an election timeout, and hands over to a fit voter if the others commit the probe within
+   an election timeout. A log that has recently been that slow is merely busy, and rule 4 applies to it.
 
-Rule 5 applies for 20 timeouts. Waits are measured as follows:
+Rules 5 and 6 remember 20 timeouts. Waits are measured as follows:
 
 - The core checks at each tick whether a write of the log has completed. This costs a write nothing, and
   covers every kind of log.
@@ -42,7 +45,9 @@ from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import Millis
 
 REMEMBERED_TIMEOUTS: Final = 20
-"""For how many stall timeouts rule 5 applies."""
+"""For how many stall timeouts a stall or a slow log is remembered."""
+EARLY_SHARE: Final = 0.2
+"""The share of the stall timeout after which rule 6 applies."""
 
 
 def ran_ms(state: RaftState, now: Millis) -> Millis:
@@ -62,10 +67,14 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     else:
         state.apply_waited_ms += ran_ms(state, now)
     if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
+        if state.log_waited_ms and _has_waited_long(state):
+            state.log_was_slow_at = now
         state.flushed_io_at_tick, state.log_waited_ms = state.flushed_io, 0.0
     else:
         state.log_waited_ms += ran_ms(state, now)
         on_waited(state, "the log", state.log_waited_ms, now, out)
+        if _hangs_suddenly(state, now):
+            _stand_back_early(state, now, out)
     if state.stalled_at is None:
         return
     timeouts = (now - state.stalled_at) / state.config.stall_timeout_ms
@@ -75,6 +84,43 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     if timeouts >= REMEMBERED_TIMEOUTS:
         state.stalled_at = None
     state.update_fitness()
+
+
+def _has_waited_long(state: RaftState) -> bool:
+    config = state.config
+    return state.log_waited_ms >= max(config.stall_timeout_ms * EARLY_SHARE, float(config.election_timeout_max_ms))
+
+
+def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
+    """Return whether a log that used to be quick keeps entries waiting that a quorum has stored."""
+    if state.stall or state.committed <= state.flushed or not _has_waited_long(state):
+        return False
+    return now >= state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
+
+
+def _stand_back_early(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Take the next step of rule 6: probe, hand over, or release the waiting writers."""
+    leader = state.leader
+    if leader is None:
+        if state.known_leader is not None:
+            why = f"the disk of node {state.me.node_id} does not answer; the write may still take effect"
+            answer_truncated_writes(state, 0, why, out)
+        return
+    best = best_successor(state, leader, now)
+    if leader.transfer is not None or best is None or best.fitness != Fitness.FIT or not is_ready(state, best, now):
+        return
+    probe_age_ms = now - leader.probed_at
+    if probe_age_ms > state.log_waited_ms:  # each wait gets one probe
+        _probe(state, leader, now, out)
+    elif probe_age_ms <= state.config.election_timeout_max_ms and min(best.matching, state.committed) >= leader.probe_index:
+        detail = f"the log has not answered for {state.log_waited_ms:.0f} ms, while the disks of other voters work"
+        out.report("log_hangs", detail, state.me.node_id, warning=True)
+        begin_transfer(state, leader, best, now, out, is_named=False)
+
+
+def _probe(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+    leader.probed_at = now
+    leader.probe_index = append_as_leader(state, EntryKind.BLANK, [b""], now, out)
 
 
 def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: Outbox) -> None:
@@ -100,8 +146,7 @@ def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) 
         return
     timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
     if timeouts > 0.5:
-        leader.probed_at = now
-        leader.probe_index = append_as_leader(state, EntryKind.BLANK, [b""], now, out)
+        _probe(state, leader, now, out)
     elif best.matching >= leader.probe_index and _can_elect(state, leader, now):
         # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
         is_certain = timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms

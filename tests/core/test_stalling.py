@@ -49,8 +49,28 @@ def hung_follower():
     return node
 
 
-def test_a_leader_whose_log_hangs_hands_over_after_the_timeout():
+def test_a_leader_whose_log_suddenly_hangs_hands_over_within_a_second():
     node = hung_leader()
+    assert lead(node, 550, FIT) is None
+    assert (lead(node, 200, FIT), is_stalled(node)) == (2, False)
+
+
+def test_it_does_not_hand_over_early_to_slow_disks():
+    node = hung_leader()
+    lead(node, 50, FIT)
+    assert lead(node, 1000, {}) is None
+    assert lead(node, 1000, FIT) is None
+
+
+def test_it_does_not_hand_over_early_to_a_drained_voter():
+    assert lead(hung_leader(), 2900, dict.fromkeys(FIT, Fitness.DRAINED)) is None
+
+
+def test_a_leader_whose_log_was_slow_before_hands_over_after_the_timeout():
+    node = hung_leader()
+    lead(node, 700, {})
+    node.flush()
+    node.write()
     assert (lead(node, 2900, FIT), is_stalled(node)) == (None, False)
     assert (lead(node, 300, FIT), is_stalled(node)) == (2, True)
 
