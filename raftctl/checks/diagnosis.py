@@ -37,11 +37,17 @@ class Diagnosis(msgspec.Struct, frozen=True):
     rule: str = ""
     about: str = ""
     """The id of the run, or the code of the alarm, that the finding reports."""
+    likely_steps: int | None = None
+    """How many steps of `fix` are for the likely cause, if the steps after them are for other causes."""
 
     @property
     def advice(self) -> Advice:
         """The fix, in steps."""
         return Advice(self.fix)
+
+    @property
+    def likely_advice(self) -> Advice:
+        return Advice(*self.advice.steps[: self.likely_steps])
 
 
 class Clock(msgspec.Struct, frozen=True):

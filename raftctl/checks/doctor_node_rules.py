@@ -68,33 +68,38 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
         fix = _FOR_ERROR.get(node.error.code, "")
         if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
             fix = node.error.hint  # the error has a specific hint, for example if the node answers, but not over TLS
-        yield Diagnosis(Severity.BAD, f"{who}{node.error.detail}", fix or _to_reach(facts, node), node=node.node_id)
+        evidence = f"{who}{node.error.detail}"
+        if fix:
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
+            continue
+        likely, others = _to_reach(facts, node)
+        yield Diagnosis(Severity.BAD, evidence, Advice(likely, others), node=node.node_id, likely_steps=len(likely.steps))
 
 
-def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
-    """Return how to reach a node. A node that moved is found once its new address is given. The command
-    has `-c`, because `-e` alone would drop the context's certificates and token.
+def _to_reach(facts: DoctorInput, node: NodeReport) -> tuple[Advice, Advice]:
+    """Return the likely fix for a silent node, and the fixes of the other causes."""
+    if facts.now.answers_only_leader(node.node_id or 0):
+        firewall = f"check the firewall between this machine and {node.management}"
+        return Advice(f"the node is running and the leader reaches it, so {firewall}"), _if_moved(facts, node)
+    if facts.is_local:
+        return Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first"), Advice()
+    restart = site_among(facts.now.statuses, node.node_id).service("restart")
+    others = Advice(f"if it is running, check the firewall for {node.management}")
+    if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
+        others = Advice(others, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL))
+    return Advice("start its process, or restart it if it hangs", restart), Advice(others, _if_moved(facts, node))
+
+
+def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
+    """Return how to find a node at a new address.
+
+    The command has `-c`, because `-e` alone would drop the context's certificates and token.
     """
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
     port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without a port means 80 or 443
     new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
     ask_there = Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})
-    search = Advice("if it has moved", ask_there) if others else ""
-    if facts.now.answers_only_leader(node.node_id or 0):
-        return Advice(
-            f"the node is running and the leader reaches it, so check the firewall between this machine and {node.management}",
-            search,
-        )
-    start = Advice(
-        "start its process, or restart it if it hangs",
-        site_among(facts.now.statuses, node.node_id).service("restart"),
-        f"if it is running, check the firewall for {node.management}",
-    )
-    if facts.is_local:
-        return Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first", search)
-    if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
-        return Advice(start, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL), search)
-    return Advice(start, search)
+    return Advice("if it has moved", ask_there) if others else Advice()
 
 
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -308,14 +308,15 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
         "",
     ]
-    for one, following in itertools.zip_longest(report.found, report.found[1:]):
+    fixes = [one.likely_advice if session.output.is_brief else one.advice for one in report.found]
+    for one, fix, next_fix in itertools.zip_longest(report.found, fixes, fixes[1:]):
         where = f"node {one.node}: " if one.node is not None else ""
         label = f"{one.severity.value:<4}"
         text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
         lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
         # Consecutive findings with the same fix print the fix once.
-        if one.fix and (following is None or following.advice != one.advice):
-            lines.append(Labelled("      fix: ", one.fix))
+        if fix and fix != next_fix:
+            lines.append(Labelled("      fix: ", fix))
     count = len(report.found)
     if session.output.wide:
         sound = [rule for rule in report.rules if rule not in {one.rule for one in report.found}]
@@ -326,7 +327,8 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     found = counted(count, "finding") if count else "no problems"
-    lines.append(f"{len(report.rules)} rules checked: {found}.")
+    more = "" if fixes == [one.advice for one in report.found] else " If a fix does not help, -o wide shows others."
+    lines.append(f"{len(report.rules)} rules checked: {found}.{more}")
     problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)
     if problems and observed.is_etcd:  # the tables push the findings off a small terminal
         lines.append(prose(f"Problems, with their fixes above: {', '.join(problems)}."))

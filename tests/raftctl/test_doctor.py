@@ -12,7 +12,7 @@ import pytest
 from raft_engine.common.token_lines import TokenLine
 from raftctl.checks.diagnosis import Clock, DoctorInput
 from raftctl.checks.doctor import examine
-from raftctl.checks.doctor_node_rules import _to_reach
+from raftctl.checks.doctor_node_rules import _if_moved
 from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
@@ -114,6 +114,7 @@ def test_a_stopped_node_of_dev_up_is_started_by_dev_start(cluster, raftctl, is_l
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
     cluster.down[3] = REFUSED
     assert is_local is ("raftctl dev start 3" in advised(found(raftctl)["answers"], "fix"))
+    assert is_local is not ("ITS-ADDRESS" in found(raftctl)["answers"]["fix"])
 
 
 @pytest.mark.parametrize("rule", sorted(HARMLESS))
@@ -508,7 +509,7 @@ def test_nodes_are_not_reported_as_silent_to_a_caller_without_a_token(cluster, r
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_node_that_may_have_moved_is_looked_for_with_its_own_scheme(scheme):
     node, other = (Mock(management=f"{scheme}://n{number}:9101") for number in (1, 2))
-    assert f"raftctl -e {scheme}://ITS-ADDRESS:9101 -e {other.management} doctor" in _to_reach(
+    assert f"raftctl -e {scheme}://ITS-ADDRESS:9101 -e {other.management} doctor" in _if_moved(
         Mock(now=Mock(nodes=[other]), context=None), node
     )
 
@@ -581,3 +582,11 @@ def test_an_earlier_incarnation_is_not_told_to_join_as_a_new_member(cluster, raf
         status["membership"]["incarnations"] = {"3": ["f" * 32]}
     cluster.nodes[3]["alarms"] = [{"code": "removed", "hint": "raftctl member add HOST", "node": 3}]
     assert "member add" not in raftctl("doctor", code=10).out
+
+
+@pytest.mark.parametrize(("option", "has_others"), [("", False), ("-o wide", True)])
+def test_a_terminal_gets_the_likely_fix(cluster, screen, option, has_others):
+    cluster.down[3] = REFUSED
+    shown = screen(f"doctor {option}")[1]
+    assert "start its process" in shown
+    assert ("replace-node" in shown, "-o wide" in shown) == (has_others, not has_others)
