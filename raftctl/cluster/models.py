@@ -241,6 +241,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None
+    log_bytes: int | None = None
     kv: KeyValueCounts | None = None
     snapshot_is_point: bool = False
     deployment: Deployment | None = None

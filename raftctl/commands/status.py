@@ -10,6 +10,7 @@ from typing import Annotated
 import msgspec
 
 from raftctl.actions.last_backup import now, read_record
+from raftctl.advice import Advice, Command
 from raftctl.checks.backup_rules import age_check
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health, health_of
 from raftctl.cluster.observation import Observation
@@ -97,6 +98,9 @@ def _show_status(session: Session, observed: Observation) -> None:
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)
     )
+    is_planned = run is not None and run.running
+    if observed.statuses and not is_planned and health_of(observed).condition is not Condition.OK:
+        output.note(Advice("to find the cause and its fix", Command("doctor")))
 
 
 def nodes(session: Session) -> None:

@@ -58,7 +58,20 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     if any(versions):
         columns.append(Column("APPLICATION", spare=0 if len({*versions} - {""}) > 1 else 8))
         rows = [[*row[:-1], version or "-", row[-1]] for row, version in zip(rows, versions, strict=True)]
-    return Table([*columns, Column("NOTE", below=True)], rows)
+    columns.append(Column("NOTE", below=True))
+    if wide and not observed.is_etcd:  # the sizes come last, because scripts count the other columns
+        columns += [Column(title, right=True) for title in ("DATA", "LOG", "FREE")]
+        rows = [[*row, *_sizes(node.status)] for row, node in zip(rows, observed.nodes, strict=True)]
+    return Table(columns, rows)
+
+
+def _sizes(status: NodeStatus | None) -> list[str]:
+    """Return the sizes of a node's data and log, and its free space. An application does not report the size of its state."""
+    if status is None:
+        return ["-", "-", "-"]
+    data_bytes = status.file_bytes or status.data_bytes or None
+    sizes = (None if status.application else data_bytes, status.log_bytes, status.free_bytes)
+    return ["-" if size is None else human_bytes(size) for size in sizes]
 
 
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:

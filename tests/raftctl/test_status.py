@@ -365,3 +365,19 @@ def test_status_and_doctor_say_which_node_runs_which_application(cluster, raftct
         status["application"] = "after" if node == 2 else "before"
     assert ["2"] == [line.split()[0] for line in raftctl("status").out.splitlines() if "after" in line]
     assert "node 2 runs after" in raftctl("doctor -o json").out
+
+
+def test_the_wide_status_ends_with_the_sizes_that_a_node_reports(cluster, raftctl):
+    cluster.nodes[1] |= {"kv": {"bytes": 1, "file_bytes": 7}, "log_bytes": 8, "free_bytes": 9}
+    cluster.nodes[2] |= {"kv": {"bytes": 5}, "free_bytes": 0}
+    cluster.down[3] = REFUSED
+    rows = [" ".join(line.split()) for line in raftctl("status -o wide").out.splitlines()[2:]]
+    for row, end in zip(rows, ("NOTE DATA LOG FREE", "7 B 8 B 9 B", "5 B - 0 B", "- - -"), strict=True):
+        assert row.endswith(end)
+
+
+@pytest.mark.parametrize("down", [(), (3,), (2, 3)])
+def test_status_points_to_doctor_if_something_is_wrong(cluster, raftctl, down):
+    cluster.down.update(dict.fromkeys(down, REFUSED))
+    shown = raftctl("status")
+    assert ("raftctl doctor" in shown.err, "doctor" in shown.out) == (bool(down), False)

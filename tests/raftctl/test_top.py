@@ -175,3 +175,10 @@ def test_the_key_q_ends_it_and_gives_the_terminal_back(monkeypatch, key):
             assert screen.wait(60)
         assert before == termios.tcgetattr(terminal)
     os.close(ours)
+
+
+def test_a_lost_quorum_shows_how_many_voters_are_needed(cluster, observe):
+    cluster.down.update({2: REFUSED, 3: REFUSED})
+    sampler = Sampler()
+    shown = lines(sampler.take(1.0, observe()), sampler, [], width=80, height=20, unicode=True)
+    assert "1 of 3 voters up, 2 needed" in shown[1][0]
