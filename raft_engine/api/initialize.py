@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from raft_engine.api.arguments import peer_addresses
 from raft_engine.errors import NotAllowed, NotInMembers
 from raft_engine.storage.interface import LogStorage
 from raft_engine.types.entry import EntryKind, make_entry
@@ -42,6 +43,7 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
         NotAllowed: This node has voted already, or its log begins with other members.
         StorageError: The log cannot be read or written.
     """
+    members = peer_addresses("members", members)
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {', '.join(map(str, sorted(members)))}")
     data = encode_membership(uniform(members, {peer.node_id: address for peer, address in members.items()}))

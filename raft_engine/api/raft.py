@@ -9,12 +9,14 @@ openraft `raft/mod.rs`.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random as chance
 import secrets
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
 
+from raft_engine.api.arguments import checked, function, number, runtime_flags
 from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, ClusterNames
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.api.engine_view import EngineView, check_in_service
@@ -55,6 +57,8 @@ from raft_engine.types.snapshot import SnapshotMeta
 CONFIRMED_WITHIN_S = 10.0
 """How long a backup waits for the answer of a quorum."""
 
+logger = logging.getLogger("raft_engine.engine")
+
 MakeEngine = Callable[[Config, PeerId, Restored, Callable[[], float]], EngineLike]
 
 
@@ -62,7 +66,8 @@ class Raft(Writes, EngineView):
     """A running Raft engine, created by `Raft.start` or `open_raft` and stopped by `shutdown`.
 
     Its coroutines may be awaited on any event loop. Call `submit_…`, `forget`, `withdraw`,
-    `exclude` and `fail` only on the loop on which the engine was started.
+    `exclude` and `fail` only on the loop on which the engine was started. A wrong argument raises
+    `TypeError` or `ValueError` in the caller, and the engine goes on.
 
     Attributes:
         state_machine: The state machine that the engine applies entries to.
@@ -164,7 +169,7 @@ class Raft(Writes, EngineView):
         """
         if self._loop.is_over:
             raise self._stopped()
-        return self._loop.read(lease, wait_ms, done)
+        return self._loop.read(bool(lease), number("wait_ms", wait_ms), done)
 
     async def read_index(self, *, lease: bool = False, timeout_s: float = 5) -> LogIndex:
         """Wait until a read of the local state machine is linearizable.
@@ -185,10 +190,14 @@ class Raft(Writes, EngineView):
                 has no effect, so it is safe to retry.
             Fatal: The engine has stopped.
         """
-        outcome = await self._wait_for(lambda done: self._loop.read(lease, timeout_s * 1000, done), timeout_s, read_refused)
+        timeout_s = number("timeout_s", timeout_s)
+        outcome = await self._wait_for(
+            lambda done: self._loop.read(bool(lease), timeout_s * 1000, done), timeout_s, read_refused
+        )
         assert isinstance(outcome, ReadOutcome), outcome
         return outcome.index
 
+    @checked
     async def barrier(
         self,
         exclude: Collection[int] = (),
@@ -229,8 +238,9 @@ class Raft(Writes, EngineView):
         Args:
             why: The reason, which the node reports to operators.
         """
-        self._loop.post(Excluded(why))
+        self._loop.post(Excluded(str(why)))
 
+    @checked
     async def confirm_copy(self, hard_state: HardState) -> None:
         """Let a node on a copied data directory participate again.
 
@@ -243,6 +253,7 @@ class Raft(Writes, EngineView):
         """
         await self._ask(lambda ticket: CopyConfirmed(ticket, hard_state), WAIT_S, refused)
 
+    @checked
     async def change_membership(
         self,
         voters: Collection[int] | None = None,
@@ -349,6 +360,7 @@ class Raft(Writes, EngineView):
             return SnapshotMeta(applied, membership, new_snapshot_id(applied, secrets.randbits(32)), meta.size_bytes), chunks
         return None if meta is None else (meta, self._running.snapshots.open(meta))
 
+    @checked
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:
         """Create a verified backup with every write that was acknowledged before the call.
 
@@ -414,7 +426,7 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         self._check_running()
-        self._running.flags = flags
+        flags = self._running.flags = runtime_flags("flags", flags)
         if self._home.is_here:
             self._loop.post(RuntimeFlagsChanged(flags))
         else:
@@ -481,7 +493,7 @@ class Raft(Writes, EngineView):
         if not self._home.is_current:
             await self._home.run(lambda: self.shutdown(reason))
             return
-        self._loop.stop(reason)
+        self._loop.stop(str(reason))
         await asyncio.shield(self._running.closing)
 
     def fail(self, error: RaftError) -> None:
@@ -490,14 +502,24 @@ class Raft(Writes, EngineView):
 
     def owns(self, close: Callable[[], None]) -> None:
         """Register `close` to be called in a thread when the engine has stopped."""
-        self._running.owned.append(close)
+        self._running.owned.append(function("close", close))
 
-    def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
+    def record_with(self, record: Callable[[str, dict[str, object]], None] | None) -> None:
         """Call `record` with the name and details of each election and each membership change.
 
-        `record` runs on the engine's loop, and must not block.
+        `record` runs on the engine's loop, and must not block. Its exceptions are logged. None ends the calls.
         """
-        self._loop.record_with(record)
+        if record is not None:
+            function("record", record)
+
+        def guarded(event: str, facts: dict[str, object]) -> None:
+            try:
+                if record is not None:
+                    record(event, facts)
+            except Exception:
+                logger.exception("the function passed to record_with failed on %s", event)
+
+        self._loop.record_with(guarded)
 
 
 def _ids(node_ids: Collection[int]) -> frozenset[NodeId]:

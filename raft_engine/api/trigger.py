@@ -13,6 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from raft_engine.api.arguments import checked
 from raft_engine.common.threads import in_thread
 from raft_engine.core.events import (
     AllowNextRevertRequested,
@@ -39,12 +40,14 @@ class Trigger:
 
     Every method waits for the effect and reports what happened in a `TriggerOutcome`. Besides the
     errors that it lists, each raises `PreconditionFailed` if `expect` does not hold, `Overloaded`
-    if too many requests are waiting, and `Fatal` if the engine has stopped.
+    if too many requests are waiting, and `Fatal` if the engine has stopped. A wrong argument
+    raises `TypeError` or `ValueError`, and has no effect.
     """
 
     def __init__(self, ask: Ask, log: Callable[[], object] = lambda: None) -> None:
         self._ask, self._log = ask, log
 
+    @checked
     async def elect(
         self, pre_vote: bool = True, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
@@ -68,6 +71,7 @@ class Trigger:
         """
         return await self._trigger(lambda ticket: ElectRequested(ticket, pre_vote, wait_s * 1000, expect), wait_s)
 
+    @checked
     async def heartbeat(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
         """Send a heartbeat to every member now, and wait for the answers.
 
@@ -84,6 +88,7 @@ class Trigger:
         """
         return await self._trigger(lambda ticket: HeartbeatRequested(ticket, wait_s * 1000, expect), wait_s)
 
+    @checked
     async def snapshot(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
         """Build a snapshot of everything that this node has applied, unless it has one already.
 
@@ -99,6 +104,7 @@ class Trigger:
         """
         return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect), wait_s)
 
+    @checked
     async def purge_log(
         self, upto: int, strict: bool = False, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
@@ -135,6 +141,7 @@ class Trigger:
                 )
         return outcome
 
+    @checked
     async def transfer_leader(
         self, to: int | None = None, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
@@ -160,6 +167,7 @@ class Trigger:
             lambda ticket: TransferLeaderRequested(ticket, target, wait_s * 1000, expect), wait_s, transfer_refused
         )
 
+    @checked
     async def step_down(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
         """Make a leader step down after it was removed from the voters.
 
@@ -179,6 +187,7 @@ class Trigger:
         """
         return await self._trigger(lambda ticket: StepDownRequested(ticket, expect), wait_s)
 
+    @checked
     async def allow_next_revert(
         self, to: int, allow: bool = True, ttl_s: float = 0.0, *, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:

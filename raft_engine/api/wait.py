@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
+from raft_engine.api.arguments import number
 from raft_engine.errors import Stopped, WaitTimeout
 from raft_engine.runtime.metrics_watch import Watch
 from raft_engine.types.ids import Millis
@@ -31,7 +32,7 @@ class Wait:
 
     def __init__(self, watch: Watch, timeout_s: float) -> None:
         self._watch = watch
-        self._timeout_s = timeout_s
+        self._timeout_s = number("timeout_s", timeout_s)
 
     async def metrics(
         self, predicate: Callable[[RaftMetrics], bool], what: str, *, look_every_s: float = float("inf")

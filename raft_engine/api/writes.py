@@ -7,6 +7,7 @@ import functools
 from collections.abc import Sequence
 from threading import get_ident
 
+from raft_engine.api.arguments import entry_data, expectation, number
 from raft_engine.api.pending_write import PendingWrite, not_taken, timed_out
 from raft_engine.api.requests import Requests
 from raft_engine.common.tasks import wait_set
@@ -89,7 +90,7 @@ class Writes(Requests):
             Fatal: The engine has stopped.
         """
         self._check_running()
-        return self._loop.mark(marker, done)
+        return self._loop.mark(entry_data("marker", marker), done)
 
     def _check_data(self, data: bytes) -> None:
         """Refuse data that must not enter the log, with the errors that `write` documents."""
@@ -134,6 +135,8 @@ class Writes(Requests):
         loop = asyncio.get_running_loop()
         if loop is not self._home.loop:
             return await self._home.run(lambda: self.client_write(data, timeout_s=timeout_s, expect=expect))
+        if timeout_s is not None and type(timeout_s) is not int:
+            timeout_s = number("timeout_s", timeout_s)
         if expect is not NOTHING_EXPECTED:
             return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
         answer: asyncio.Future[Outcome] = loop.create_future()
@@ -189,6 +192,7 @@ class Writes(Requests):
 
     def _begin(self, data: bytes | None, expect: Expectation) -> PendingWrite:
         self._check_running()
+        expect = expectation("expect", expect)
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
@@ -248,6 +252,8 @@ class Writes(Requests):
         if not self._home.is_current:
             return await self._home.run(lambda: self.client_write_many(datas, timeout_s=timeout_s))
         self._check_running()
+        if timeout_s is not None:
+            timeout_s = number("timeout_s", timeout_s)
         for data in datas:
             self._check_data(data)
         outcomes: list[WriteOutcome | Refusal | None] = [None] * len(datas)

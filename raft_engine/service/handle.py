@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from raft_engine.api.arguments import number
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
@@ -137,6 +138,8 @@ class ServiceRaft(Raft):
         """Write on any node, from any loop."""
         if not self._home.is_current:
             return await self._home.run(lambda: self._write_anywhere(data, timeout_s))
+        if timeout_s is not None and type(timeout_s) is not int:
+            timeout_s = number("timeout_s", timeout_s)
         return await self.forwarder.write(data, timeout_s)
 
     async def _hand_over(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
@@ -144,6 +147,8 @@ class ServiceRaft(Raft):
         if not self._home.loop.is_running():
             raise self._stopped()
         self._check_data(data)
+        if timeout_s is not None and type(timeout_s) is not int:
+            timeout_s = number("timeout_s", timeout_s)
         loop = asyncio.get_running_loop()
         way = self._ways.get(loop) or self._new_way(loop)
         answer = way.begin(data, timeout_s)
@@ -213,7 +218,7 @@ class ServiceRaft(Raft):
         """
         if not self._home.is_current:
             return await self._home.run(lambda: self.read(function, timeout_s=timeout_s))
-        await self.forwarder.until_readable(timeout_s)
+        await self.forwarder.until_readable(number("timeout_s", timeout_s))
         return await self.look(function)
 
     async def wait_admitted(self) -> None:
