@@ -123,7 +123,8 @@ class QuorumNotEnough(ForwardToLeader):
 class NotAdmitted(ForwardToLeader):
     """This node is empty, and the cluster runs without it until an operator admits it.
 
-    Nothing was done. `raft.wait_admitted()` waits for the admission.
+    Nothing was done. `raft.wait_admitted()` waits for the admission. If the leader already holds
+    a permission for the node, reads and forwarded writes wait by themselves, up to their timeout.
     """
 
 

@@ -9,18 +9,23 @@ Rules:
    commit index stays.
 3. The permission may be given before or after the loss is detected: a fenced node is re-admitted at
    once.
+4. Only a quorum of the other voters can admit an emptied node. If there is none, the permission is
+   given with a warning: it still serves a node that has kept its vote.
 Source: openraft `raft/trigger.rs` (`allow_next_revert`), `progress/entry/update.rs`.
 """
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from raft_engine.core.events import AllowNextRevertRequested
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import Mode, Progress
+from raft_engine.core.quorum import has_quorum
 from raft_engine.core.replication import restart
 from raft_engine.core.state import RaftState
-from raft_engine.types.ids import Millis
+from raft_engine.types.ids import Millis, PeerId
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
 
@@ -41,7 +46,26 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         out.respond(event.ticket, Refusal(RefusalCode.NODE_NOT_FOUND, detail, me))
         return
     outcomes = [_set(state, leader, progress, event, now, out) for progress in targets]
-    out.respond(event.ticket, outcomes[-1])
+    outcome = outcomes[-1]
+    may_lose_voter = any(progress.is_armed(now) and state.membership.is_voter(progress.peer) for progress in targets)
+    if may_lose_voter and not has_quorum(state.membership.configs, _staying(state, leader, now)):
+        warning = (
+            f"do not empty node {event.to}: the voters that answer and keep their data are no quorum without it, "
+            "so the cluster could neither write nor admit it again; first add a voter, or bring the others back"
+        )
+        outcome = replace(outcome, effective=outcome.effective | {"warning": warning})
+    out.respond(event.ticket, outcome)
+
+
+def _staying(state: RaftState, leader: LeaderState, now: Millis) -> set[PeerId]:
+    """Return the members that answer, count for a quorum, and have no permission to lose their data."""
+    since = now - state.config.election_timeout_max_ms
+    staying = {state.me}
+    for progress in leader.progress.values():
+        answers = progress.connected and max(progress.acked_at, leader.elected_at) > since
+        if answers and progress.counts and not progress.is_armed(now):
+            staying.add(progress.peer)
+    return staying
 
 
 def _set(

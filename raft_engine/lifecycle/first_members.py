@@ -13,13 +13,14 @@ from typing import Any
 from raft_engine.common.tasks import wait_set
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle import bootstrap
+from raft_engine.lifecycle.admission import any_admits
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.misplaced_data import data_elsewhere
 from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
 from raft_engine.types.hints import Hint, run
-from raft_engine.types.ids import NodeId
+from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
 
@@ -61,6 +62,8 @@ class FirstMembers:
         """Set when the cluster is formed, or is found to have started without this node."""
         self.start_requested = asyncio.Event()
         self._forming: asyncio.Task[None] | None = None
+        self._asking: asyncio.Task[None] | None = None
+        self._is_expected = False
 
     @property
     def _identity(self) -> Identity:
@@ -78,6 +81,18 @@ class FirstMembers:
     def cancel(self) -> None:
         if self._forming is not None:
             self._forming.cancel()
+
+    async def is_being_admitted(self, members: Mapping[NodeId, NodeAddress]) -> bool:
+        """Ask the members whether this empty node will be admitted without an operator. Callers share a question."""
+
+        async def ask() -> None:
+            query = BootstrapQuery(self._identity.cluster, PeerId(self._identity.node_id, self._identity.incarnation))
+            self._is_expected = await any_admits(self.ask, query, members.values())
+
+        if self._asking is None or self._asking.done():
+            self._asking = self.run(ask())
+        await asyncio.wait([self._asking])
+        return self._is_expected
 
     async def _until_started(self, members: dict[NodeId, NodeAddress]) -> None:
         logged = ""

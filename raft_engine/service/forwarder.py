@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from raft_engine.api.engine_view import check_in_service, outline_of
@@ -61,6 +61,7 @@ class Forwarder:
     tls: NodeTls
     is_closed: Callable[[], bool]
     no_leader: Callable[[str], RaftError]
+    is_being_admitted: Callable[[], Awaitable[bool]]
 
     def __post_init__(self) -> None:
         self._connection: ForwardingConnection | None = None
@@ -111,9 +112,19 @@ class Forwarder:
                 return await self._pass_on(_address_of_leader(seen), data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
                 attempt.is_sent, attempt.trouble = False, error
-                if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self.is_closed()):
+                if await self._is_final(error):
                     raise
             await self.raft.wait_change(self.raft.version, RETRY_S)
+
+    async def _is_final(self, error: RaftError, deadline: float | None = None) -> bool:
+        """Return whether another attempt would fail too, until an operator acts."""
+        if not isinstance(error, NotAdmitted):
+            return isinstance(error, Stopped) and self.is_closed()
+        try:
+            async with asyncio.timeout_at(deadline):
+                return not await self.is_being_admitted()
+        except TimeoutError:
+            return True
 
     async def _write_here(self, data: bytes) -> WriteOutcome:
         if self._announcing is not None:
@@ -181,10 +192,8 @@ class Forwarder:
         while True:
             try:
                 await self.raft.read_index(timeout_s=max(0.0, deadline - now()))
-            except NotAdmitted:
-                raise
             except (ForwardToLeader, Overloaded, Stopped) as error:
-                if now() + RETRY_S >= deadline or (isinstance(error, Stopped) and self.is_closed()):
+                if now() + RETRY_S >= deadline or await self._is_final(error, deadline):
                     raise
             else:
                 return

@@ -103,3 +103,5 @@ class BootstrapReply(msgspec.Struct, frozen=True):
     """Present if the request has an `asker` and the engine runs."""
     machine_kind: str = ""
     """The kind of the node's state machine, as in the handshake between peers."""
+    admits: bool = False
+    """Whether the `asker` is a member, or has this leader's permission to return empty. Sent from 0.6.0 on."""

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from functools import partial
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
 from raft_engine import ForwardToLeader, NotAdmitted
+from raft_engine.core import membership_change
+from tests.polling import until
 from tests.service.services import Services
 
 pytestmark = pytest.mark.slow
@@ -59,4 +63,42 @@ async def test_a_new_node_names_the_command_that_adds_it(tmp_path):
         assert 200 == reply.status_code, reply.text
     await new.wait_admitted()
     assert 1 == (await new.client_write(b"1", forward=True)).result
+    await services.stop()
+
+
+@pytest.mark.parametrize("writes", [False, True])
+async def test_the_first_call_of_a_permitted_node_waits_for_its_admission(started, tmp_path, monkeypatch, writes):
+    services = await started()
+    leader = await services.leader()
+    await leader.client_write(b"5")
+    lost = leader.node_id % 3 + 1
+    await services.stop(lost)
+    await leader.trigger.allow_next_revert(lost)
+    shutil.rmtree(tmp_path / str(lost))
+    with monkeypatch.context() as patch:
+        patch.setattr(membership_change, "_readmit", lambda *_: None)
+        await services.start(lost)
+        blank = services.rafts[lost]
+        blank.forwarder.is_being_admitted = asked = AsyncMock(wraps=partial(_awaited, blank.forwarder.is_being_admitted))
+        call = asyncio.create_task(blank.client_write(b"1", forward=True) if writes else blank.read(id))
+        await until(lambda: asked.await_count > 1 or call.done())
+    await call
+    assert await blank.read(lambda counter: counter.value) == 5 + writes
+
+
+async def _awaited(function):
+    return await function()
+
+
+@pytest.mark.parametrize(("voters", "warned"), [(2, [True]), (3, [False, True])])
+async def test_a_permission_that_may_end_the_quorum_is_given_with_a_warning(tmp_path, caplog, voters, warned):
+    services = Services(tmp_path, voters)
+    leader = await services.start_without_ticks()
+    await leader.wait().metrics(lambda seen: all(target.lag == 0 for target in seen.replication.values()), "no lag")
+    outcomes = [await leader.trigger.allow_next_revert(node) for node in range(2, voters + 1)]
+    assert [(one.changed, "warning" in one.effective) for one in outcomes] == [(True, one) for one in warned]
+    async with httpx.AsyncClient(timeout=20) as client:
+        reply = await client.post(services.url(1, "/v1/trigger/allow-next-revert"), json={"to": voters})
+    assert reply.json()["effective"]["warning"] in caplog.text
+    assert "warning" not in (await leader.trigger.allow_next_revert(2, False)).effective
     await services.stop()
