@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
 
-from raft_engine.api.arguments import checked, function, number, runtime_flags
+from raft_engine.api.arguments import check_addressable, checked, function, number, runtime_flags
 from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, ClusterNames
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.api.engine_view import EngineView, check_in_service
@@ -80,7 +80,7 @@ class Raft(Writes, EngineView):
         self._use(running)
         EngineView.__init__(self, running.loop, watch or running.loop.watch)
         self.state_machine = running.state_machine
-        self.trigger = Trigger(self._ask, lambda: self._running.log)
+        self.trigger = Trigger(self._ask, lambda: self._running.log, lambda: self._running.snapshots)
         self.progress = Progresses(self._watch)
 
     def _use(self, running: RunningEngine) -> None:
@@ -300,6 +300,7 @@ class Raft(Writes, EngineView):
             Refused: The request was refused for another reason, which `code` gives.
             Fatal: The engine has stopped.
         """
+        check_addressable("add_learners", add_learners or (), self._running.transport)
         if blocking and any(peer.node_id in {*(voters or ()), *add_voters} for peer in add_learners or ()):
             deadline = asyncio.get_running_loop().time() + wait_s
             joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)

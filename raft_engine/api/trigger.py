@@ -7,6 +7,7 @@ Source: openraft `raft/trigger.rs`.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Awaitable, Callable
 from typing import cast
@@ -27,10 +28,13 @@ from raft_engine.core.events import (
 )
 from raft_engine.errors import RaftError, refused, revert_refused, transfer_refused
 from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Ticket
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Outcome, Refusal, TriggerOutcome
 
 WAIT_S = 5.0
+
+logger = logging.getLogger("raft_engine.engine")
 
 Ask = Callable[[Callable[[Ticket], Event], float, Callable[[Refusal], RaftError]], Awaitable[Outcome]]
 
@@ -44,8 +48,12 @@ class Trigger:
     raises `TypeError` or `ValueError`, and has no effect.
     """
 
-    def __init__(self, ask: Ask, log: Callable[[], object] = lambda: None) -> None:
-        self._ask, self._log = ask, log
+    def __init__(
+        self, ask: Ask, log: Callable[[], object] = lambda: None, snapshots: Callable[[], object] = lambda: None
+    ) -> None:
+        self._ask = ask
+        self._log = log
+        self._snapshots = snapshots
 
     @checked
     async def elect(
@@ -102,7 +110,9 @@ class Trigger:
         Raises:
             Refused: Nothing is applied yet, or the state machine deferred the snapshot.
         """
-        return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect), wait_s)
+        snapshots = self._snapshots()
+        is_lost = isinstance(snapshots, SnapshotFiles) and await in_thread(snapshots.is_newest_missing)
+        return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect, is_lost), wait_s)
 
     @checked
     async def purge_log(
@@ -204,15 +214,19 @@ class Trigger:
             expect: The state that the node must be in; otherwise nothing is done.
 
         Returns:
-            The outcome. A member that has reverted already is re-admitted at once.
+            The outcome. A member that has reverted already is re-admitted at once. If emptying the
+            member would end the quorum, as with two voters, `effective["warning"]` and the log say so.
 
         Raises:
             AllowNextRevertError: This node is not the leader, or `to` is not a member.
             Refused: The member is the leader itself.
         """
-        return await self._trigger(
+        outcome = await self._trigger(
             lambda ticket: AllowNextRevertRequested(ticket, NodeId(to), allow, ttl_s * 1000, expect), WAIT_S, revert_refused
         )
+        if warning := outcome.effective.get("warning"):
+            logger.warning("%s", warning)
+        return outcome
 
     async def _trigger(
         self, event: Callable[[Ticket], Event], wait_s: float, as_error: Callable[[Refusal], RaftError] = refused

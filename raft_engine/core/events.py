@@ -211,9 +211,12 @@ class HeartbeatRequested(msgspec.Struct, frozen=True):
 
 
 class SnapshotRequested(msgspec.Struct, frozen=True):
+    """A request for a snapshot. With `is_lost`, the store no longer has the newest one."""
+
     ticket: Ticket
     wait_ms: Millis
     expect: Expectation = NOTHING_EXPECTED
+    is_lost: bool = False
 
 
 class PurgeLogRequested(msgspec.Struct, frozen=True):

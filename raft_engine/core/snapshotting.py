@@ -3,8 +3,8 @@
 Rules:
 1. One build at a time. A request during a build waits for that build. If that snapshot does not
    cover enough, another snapshot is built.
-2. A finished snapshot is used only if it is newer: another snapshot may have been installed
-   meanwhile.
+2. A finished snapshot is used unless it is older: another snapshot may have been installed
+   meanwhile. One that ends at the same entry replaces a lost snapshot.
 3. After every new snapshot the policy may purge the log.
 4. Builds by policy take a small share of the time: after each build, the policy pauses in
    proportion to its duration. Otherwise a large state under a high load would be rewritten
@@ -53,7 +53,7 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
         detail = f"node {state.me.node_id} has applied nothing yet"
         out.respond(event.ticket, Refusal(RefusalCode.BLANK, detail, state.known_leader))
         return
-    if state.snapshot.last_log_id.index >= need:
+    if state.snapshot.last_log_id.index >= need and not event.is_lost:
         out.respond(event.ticket, _outcome(state, changed=False))
         return
     if _keeps_its_snapshot(state):
@@ -127,7 +127,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
             out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="ask again later"))
         state.snapshot_waiters.clear()
         return
-    if event.meta.last_log_id.index > state.snapshot.last_log_id.index:
+    if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:
         state.snapshot = event.meta
         out.report("snapshot_built", f"{event.meta.last_log_id}, {event.meta.size_bytes} bytes", state.me.node_id)
     resume(state, now, out)

@@ -28,12 +28,14 @@ from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
 from raft_engine.errors import Damaged, RaftError, WouldLose
 from raft_engine.lifecycle import bootstrap
+from raft_engine.lifecycle.admission import admits
 from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
 from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.last_contact import note_contacts
+from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
 from raft_engine.lifecycle.moved_members import write_down
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
 from raft_engine.lifecycle.retries import Pauses, may_pass
@@ -469,6 +471,7 @@ class Member:
         self.started(raft)
         self._tasks.start(self._watch(raft))
         self._tasks.start(self._watch_directory(raft))
+        self._tasks.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
         if moved:
             self._tasks.start(self._write_down_moved(raft, moved))
         self._tasks.start(note_contacts(raft, self.data_dir, self._ask))
@@ -501,6 +504,7 @@ class Member:
             self.data_dir.check_vote()
             self.data_dir.log.sign_votes(self.identity.incarnation)
             self.data_dir.ensure_first_entry()
+            self.data_dir.keep_spare_point()
 
     def _close_stores(self) -> None:
         self.release_state_machine()
@@ -616,7 +620,9 @@ class Member:
         reply = self._responder.answer(request)
         if not is_settled or self.raft is None:
             return reply
-        return msgspec.structs.replace(reply, recollection=self._copy.recollect(request.asker, self.raft.metrics()))
+        seen = self.raft.metrics()
+        recollection = self._copy.recollect(request.asker, seen)
+        return msgspec.structs.replace(reply, recollection=recollection, admits=admits(seen, request.asker))
 
     # -- joining -----------------------------------------------------------------------------------
 

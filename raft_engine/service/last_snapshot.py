@@ -27,6 +27,7 @@ from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError, SnapshotDeferred
 from raft_engine.service.state_machine import ServedMachine, ServiceMachine
 from raft_engine.storage.interface import DurableStateMachine, MayTakeLong, NeedsThread, StateMachine
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.types.log_id import BEFORE_LOG
 
 CATCH_UP_S: Final = 1.0
@@ -51,6 +52,8 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
     newest, position = engine.snapshots.newest(), engine.loop.apply_worker.position()
     if engine.loop.fatal or engine.loop.damage or position is None:
         return
+    if isinstance(engine.snapshots, SnapshotFiles) and await in_thread(engine.snapshots.is_newest_missing):
+        newest = None
     applied, membership = position
     deadline = time.monotonic() + LIMIT_S
     try:

@@ -164,12 +164,19 @@ class SnapshotFiles:
         self._readers: set[tuple[str, int]] = set()
         self._receiving: _Receiving | None = None
         self.rejection: Rejection | None = None
+        self.on_newest: Callable[[SnapshotMeta], None] = lambda _meta: None
+        """Called in the writing thread when a snapshot has become the newest, before the log is purged for it."""
         with disk_errors("opening the snapshots", self.directory):
             self._start()
 
     def newest(self) -> SnapshotMeta | None:
         # The event loop calls this method, so it must not wait for the lock, which is held during disk calls.
         return next(iter(self._kept[-1:]), None)
+
+    def is_newest_missing(self) -> bool:
+        """Return whether another program has deleted the file of the newest snapshot."""
+        meta = self.newest()
+        return meta is not None and not self._files.exists(self._path(meta.snapshot_id)) and meta is self.newest()
 
     def kept(self) -> list[SnapshotMeta]:
         """Return all complete snapshots on disk, oldest first."""
@@ -204,6 +211,7 @@ class SnapshotFiles:
         """
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
         path = self.directory / f"{meta.snapshot_id}.tmp"
+        self._ensure_directory()
         descriptor = self._files.open(path, create=True)
         with on_error(self._files.close, descriptor):
             self._files.unlink(path)
@@ -215,12 +223,15 @@ class SnapshotFiles:
     def _save(self, meta: SnapshotMeta, pieces: Iterable[bytes]) -> SnapshotMeta:
         path = self.directory / _BUILDING_NAME
         with self._building:
+            self._ensure_directory()
             with open_file(self._files, path, create=True) as descriptor, on_error(self._discard, path):
                 self._files.cut(descriptor, 0)
                 size = self._write_all(descriptor, pieces)
                 self._files.fsync(descriptor)
             if not meta.is_point:
                 meta = msgspec.structs.replace(meta, size_bytes=size)
+            if not self._files.exists(path):
+                raise SnapshotDeferred(f"{path} was deleted while the snapshot was written")
             self._publish(path, meta)
         return meta
 
@@ -339,6 +350,12 @@ class SnapshotFiles:
 
     # --- building and publishing ------------------------------------------------------------------
 
+    def _ensure_directory(self) -> None:
+        """Create the directory again if it was deleted, unless the whole data directory was emptied."""
+        if not self._files.exists(self.directory) and self._files.names(self.directory.parent):
+            with suppress(FileExistsError):  # another thread was faster
+                make_directory(self.directory, self._files)
+
     def _write_all(self, descriptor: int, pieces: Iterable[bytes], *, is_optional: bool = False) -> int:
         """Write pieces one after the other in few large writes, and return their total size.
 
@@ -379,6 +396,7 @@ class SnapshotFiles:
             self._files.rename(path, self._path(meta.snapshot_id))
             self._files.fsync_dir(self.directory)
             self._kept.append(meta)
+            self.on_newest(meta)
             unnamed = self._remove_old()
         for descriptor in unnamed:
             free(self._files, descriptor)
@@ -390,10 +408,11 @@ class SnapshotFiles:
         unnamed = []
         for old in [meta for meta in self._kept[:-1] if meta.is_point or meta not in self._kept[-self._keep :]]:
             path = self._path(old.snapshot_id)
-            if old.size_bytes > STEP_BYTES and not (old.is_point or self._is_read(old.snapshot_id)):
-                unnamed.append(unname(self._files, path))
-            else:
-                self._files.unlink(path)
+            with suppress(FileNotFoundError):
+                if old.size_bytes > STEP_BYTES and not (old.is_point or self._is_read(old.snapshot_id)):
+                    unnamed.append(unname(self._files, path))
+                else:
+                    self._files.unlink(path)
             self._kept.remove(old)
         return unnamed
 
@@ -403,11 +422,19 @@ class SnapshotFiles:
     # --- receiving --------------------------------------------------------------------------------
 
     def _receive_into(self, meta: SnapshotMeta) -> _Receiving:
-        """Return the transfer of this snapshot, and drop the transfer of any other snapshot."""
-        if self._receiving is None or self._receiving.meta != meta:
+        """Return the transfer of this snapshot, and drop the transfer of any other snapshot.
+
+        A transfer whose file was deleted begins again.
+        """
+        if (
+            self._receiving is None
+            or self._receiving.meta != meta
+            or not self._files.exists(self.directory / _RECEIVING_NAME)
+        ):
             if not _ID_PATTERN.fullmatch(meta.snapshot_id):
                 raise StorageError(f"{meta.snapshot_id!r} is not a snapshot id", path=str(self.directory))
             self._forget_receiving()
+            self._ensure_directory()
             descriptor = self._files.open(self.directory / _RECEIVING_NAME, create=True)
             self._receiving = _Receiving(meta, descriptor)
             self._files.cut(descriptor, 0)
@@ -480,7 +507,9 @@ class SnapshotFiles:
         for name in self._files.names(self.directory):
             if name.endswith(".tmp"):
                 self._files.unlink(self.directory / name)
-        self._kept = sorted(read_snapshot_metas(self.directory, self._files), key=lambda meta: meta.last_log_id)
+        found = read_snapshot_metas(self.directory, self._files)
+        # A full snapshot that was put back must replace the point that stood in for it.
+        self._kept = sorted(found, key=lambda meta: (meta.last_log_id, not meta.is_point))
         self._files.fsync_dir(self.directory)
         for descriptor in self._remove_old():
             self._files.close(descriptor)  # at once, as no requests are served yet

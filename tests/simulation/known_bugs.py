@@ -617,7 +617,7 @@ SNAPSHOTS = (
         "snapshot_cursor_goes_back",
         "test tests/core/test_snapshotting.py::test_a_finished_snapshot_moves_the_cursor_forward_only",
         "core.snapshotting",
-        "    if event.meta.last_log_id.index > state.snapshot.last_log_id.index:\n",
+        "    if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:\n",
         "    if True:\n",
         "a slow build replaces the snapshot that was installed meanwhile",
     ),

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed
+from raft_engine.errors import Damaged, NewerFormat, SnapshotDeferred, StorageError, StorageFailed
 from raft_engine.storage.files import Files
 from raft_engine.storage.snapshot_files import OPEN_SNAPSHOTS_MAX, SnapshotFiles
 from raft_engine.storage.snapshot_format import CHUNK_BYTES_MAX
@@ -274,3 +274,25 @@ def test_killed_at_any_call_there_is_a_whole_snapshot_the_old_one_or_the_new_one
             assert list(snapshots.open(newest)) == CHUNKS, fatal
         assert (newest.last_log_id.index if newest else 0) >= (durable[-1].last_log_id.index if durable else 0), fatal
         snapshots.close()
+
+
+def test_a_snapshot_that_is_deleted_while_it_is_built_is_deferred(tmp_path):
+    def chunks():
+        (tmp_path / "snapshots" / "building.tmp").unlink()
+        yield b"data"
+
+    with pytest.raises(SnapshotDeferred):
+        build(SnapshotFiles(tmp_path), 10, chunks())
+
+
+def test_a_transfer_whose_file_is_deleted_begins_again(tmp_path):
+    (tmp_path / "sender").mkdir()
+    with closing(SnapshotFiles(tmp_path / "sender")) as sender, closing(SnapshotFiles(tmp_path)) as receiver:
+        meta = build(sender, 10)
+        data = sender.read_chunk(meta, 0, meta.size_bytes)
+        receiver.receive(meta, 0, data[:10], done=False)
+        (tmp_path / "snapshots" / "receiving.tmp").unlink()
+        assert receiver.receive(meta, 10, data[10:], done=True) == (0, False)
+        receiver.receive(meta, 0, data, done=True)
+        receiver.adopt(meta)
+        assert list(receiver.open(meta)) == CHUNKS

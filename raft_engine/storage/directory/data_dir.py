@@ -18,6 +18,7 @@ Source: docs/rejoin.md; Raft paper figure 2.
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
@@ -30,6 +31,7 @@ from raft_engine.common.deployment import command_line
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
+from raft_engine.storage.directory.spare_point import read_spare_point, write_spare_point
 from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, restore, wipe
 from raft_engine.storage.files import NO_SPACE, Files, disk_errors
 from raft_engine.storage.generations import claim_log
@@ -57,6 +59,8 @@ from raft_engine.types.ids import NOBODY, Boot, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import encode_membership
 from raft_engine.types.replaced import KnownBoot, Replaced, merged
+
+logger = logging.getLogger("raft_engine.storage")
 
 STATE_MACHINE_DIRECTORY: Final = "sm"
 CLASS_FILE: Final = "served-class"
@@ -297,11 +301,17 @@ class DataDir:
             undo.callback(log.close)
             snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep)
             undo.callback(snapshots.close)
-            self._check_snapshot_covers_purged(log, snapshots)
+            self._cover_purged(log, snapshots)
             if log.state().last.index > 0:
                 self.mark_log_created()
             undo.pop_all()
         self._log, self._snapshots = log, snapshots
+
+    def keep_spare_point(self) -> None:
+        """Describe the newest snapshot beside the log, until the stores are closed."""
+        self.snapshots.on_newest = lambda meta: write_spare_point(self.path, self._files, meta)
+        if (newest := self.snapshots.newest()) is not None:
+            self.snapshots.on_newest(newest)
 
     def close_stores(self) -> None:
         """Close log and snapshots; the directory stays locked. May be called repeatedly."""
@@ -481,10 +491,23 @@ class DataDir:
             message = "the log is missing: entries that this node acknowledged are lost"
             raise Damaged(message, path=str(self.path / LOG_DIRECTORY), hint=REBUILD_NODE_HINT)
 
-    def _check_snapshot_covers_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
+    def _cover_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
+        """Check that a snapshot covers the purged entries. Replace a lost one if the state machine has files."""
         purged = log.state().purged
         newest = snapshots.newest()
         covered = newest.last_log_id.index if newest is not None else 0
-        if purged.index > covered:
+        if purged.index <= covered:
+            return
+        point = read_spare_point(self.path, self._files, log.state())
+        if point is None or not has_state_files(self.path, self._files):
             message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
             raise Damaged(message, path=str(snapshots.directory), hint=REBUILD_NODE_HINT)
+        logger.warning(
+            "the newest snapshot is missing from %s, so the node starts from its state machine", snapshots.directory
+        )
+        snapshots.save_point(point.last_log_id, point.membership, point.size_bytes)
+
+
+def has_state_files(directory: Path, files: Files) -> bool:
+    """Return whether the state machine of a data directory keeps files of its own."""
+    return not ENGINE_FILES.issuperset(files.names(directory / STATE_MACHINE_DIRECTORY))

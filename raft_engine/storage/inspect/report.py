@@ -24,7 +24,13 @@ from msgspec.structs import asdict
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
-from raft_engine.storage.directory.data_dir import CLASS_FILE, DAMAGE_FILE, ENGINE_FILES, STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import (
+    CLASS_FILE,
+    DAMAGE_FILE,
+    ENGINE_FILES,
+    STATE_MACHINE_DIRECTORY,
+    has_state_files,
+)
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.replacement import (
@@ -34,6 +40,7 @@ from raft_engine.storage.directory.replacement import (
     is_replaced,
     why_replaced,
 )
+from raft_engine.storage.directory.spare_point import POINT_NAME, read_spare_point
 from raft_engine.storage.directory.state_note import read_note as read_state_note
 from raft_engine.storage.directory.wipe_plans import PARTS, PLAN_NAMES, holds_retired_data, read_note
 from raft_engine.storage.files import Files, open_file
@@ -288,7 +295,7 @@ class _Inspection:
 
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
-        self._note_strays(directory, lambda name: name == "kind" or _OF_A_LOG.fullmatch(name) is not None)
+        self._note_strays(directory, lambda name: name in {"kind", POINT_NAME} or _OF_A_LOG.fullmatch(name) is not None)
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
@@ -351,14 +358,23 @@ class _Inspection:
         directory = self._path / SNAPSHOT_DIRECTORY
         self._note_strays(directory, lambda name: name.endswith((SNAPSHOT_SUFFIX, RECEIVED_SUFFIX)))
         self._newest = None
+        paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
         reports = [
             report
-            for path in sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
+            for path in paths
             if (report := self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path))) is not None
         ]
         purged = self._log.purged if self._log is not None else BEFORE_LOG
         covered = self._newest.last_log_id.index if self._newest is not None else 0
-        if purged.index > covered:
+        if self._log is None or purged.index <= covered:
+            return reports
+        point = read_spare_point(self._path, self._files, self._log)
+        is_unreadable = len(reports) < len(paths)
+        if point is not None and has_state_files(self._path, self._files) and not is_unreadable:
+            self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
+            self._newest = point
+            reports.append(_snapshot_report(point, is_whole=True))
+        else:
             message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
             self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
         return reports
@@ -522,14 +538,7 @@ class _Inspection:
             except StorageError as error:
                 self._problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
                 whole = False
-        return {
-            "snapshot_id": meta.snapshot_id,
-            "last_log_id": log_id_report(meta.last_log_id),
-            "size_bytes": meta.size_bytes,
-            "is_whole": whole,
-            "is_point": meta.is_point,
-            "membership": _membership(meta.membership.membership),
-        }
+        return _snapshot_report(meta, is_whole=whole)
 
     def _segment(self, path: Path, first_index: LogIndex, scan: Scan, size: int, *, is_sound: bool) -> Report:
         if is_sound and scan.problem is not None:
@@ -597,4 +606,15 @@ def _membership(membership: Membership) -> Report:
         "configs": [{str(node_id): incarnation for node_id, incarnation in config.items()} for config in membership.configs],
         "learners": {str(node_id): incarnation for node_id, incarnation in membership.learners.items()},
         "nodes": {str(node_id): asdict(address) for node_id, address in membership.nodes.items()},
+    }
+
+
+def _snapshot_report(meta: SnapshotMeta, *, is_whole: bool) -> Report:
+    return {
+        "snapshot_id": meta.snapshot_id,
+        "last_log_id": log_id_report(meta.last_log_id),
+        "size_bytes": meta.size_bytes,
+        "is_whole": is_whole,
+        "is_point": meta.is_point,
+        "membership": _membership(meta.membership.membership),
     }
