@@ -17,6 +17,8 @@ from tests.samples import commands
 NAME: Final = "orders-prod"
 APPLY: Final = "raftctl cluster apply --yes"
 CREATE_TOKEN: Final = "raftctl token create write shop"
+SHORT_PATH: Final = "Defaults secure_path=/sbin:/bin:/usr/sbin:/usr/bin\n"
+"""As in the RHEL family, sudo does not search /usr/local/bin."""
 RELEASED_MANUAL: Final = """
 sudo /usr/bin/python3 -m venv /opt/raft
 sudo /opt/raft/bin/pip install --quiet --no-index --find-links wheels raftctl
@@ -85,5 +87,6 @@ def deploy_last_release(operator: Shell, hosts: dict[int, Host], *, is_calm: boo
 def _prepare(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> None:
     for node, host in hosts.items():
         accept_host_key(operator, host)
+        host.path("/etc/sudoers.d/path").write_text(SHORT_PATH)
         if is_calm:
             calm(operator.home / f"{NAME}-{node}/node.toml")

@@ -5,9 +5,11 @@ one of them, a user with sudo deploys a wheel to the other three, with the READM
 the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
 timers, a revocation, a renewal, reboots, a disk that hangs, a disk that fills, and a replaced machine.
-The clients rest during a restore. A second cluster begins on the last release, and is adopted and
-upgraded. A third cluster is Debian's etcd service, which is rebuilt, restarted and restored under the
-same clients and a watcher.
+The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
+rest until the survivor is back, and during a restore.
+
+A second cluster begins on the last release, and is adopted and upgraded. A third cluster is Debian's
+etcd service, which is rebuilt, restarted and restored under the same clients and a watcher.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
 retries. The pauses are not asserted. `build/rehearsal/` keeps the commands, their output and the

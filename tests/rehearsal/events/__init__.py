@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.events import copies, credentials, disks, etcd, machines, rejoins, timers, triggers
+from tests.rehearsal.events import copies, credentials, disks, etcd, machines, recovery, rejoins, timers, triggers
 
 UPGRADE: Final = "upgrade"
 """This event begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
@@ -24,6 +24,7 @@ ETCD_EVENTS: Final = {
 """These events share a cluster of etcd, and run last."""
 EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "heartbeat": triggers.heartbeat,
+    "lose-majority": recovery.lose_majority,  # early, because a recovered cluster must be as good as a new one
     "transfer-leader": triggers.transfer_leader,
     "elect": triggers.elect,
     "snapshot": triggers.snapshot,
@@ -43,6 +44,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "disk-fills": disks.fills,
     "replace": machines.replace,
     "restore": copies.restore,
+    "rejoin-restored": rejoins.healthy_node,
     UPGRADE: machines.upgrade,
     **ETCD_EVENTS,
 }

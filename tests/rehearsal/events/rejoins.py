@@ -12,16 +12,16 @@ from tests.rehearsal.programs import require
 from tests.rehearsal.store import PREFIX
 
 NODE: Final = 3
-REJOIN: Final = f"raftctl rejoin-node {NODE} --yes --confirm {NAME}"
 
 
 def healthy_node(cluster: Cluster) -> str:
     """Rebuild a node that has no fault."""
-    before = cluster.status(NODE)
-    cluster.expect_restart(NODE)  # by the driver ssh
-    cluster.operator.type(REJOIN)
-    require(cluster.status(NODE)["incarnation"] == before["incarnation"], f"node {NODE} did not keep its incarnation")
-    remove_retired_data(cluster, NODE)
+    node = max(cluster.hosts)
+    before = cluster.status(node)
+    cluster.expect_restart(node)  # by the driver ssh
+    _rejoin(cluster, node)
+    require(cluster.status(node)["incarnation"] == before["incarnation"], f"node {node} did not keep its incarnation")
+    remove_retired_data(cluster, node)
     return f"rebuilt a {before['state']}"
 
 
@@ -32,7 +32,7 @@ def lost_disk(cluster: Cluster) -> str:
     host.power_off()
     host.replace_volume()
     host.boot()
-    cluster.operator.type(REJOIN)
+    _rejoin(cluster, NODE)
     after = cluster.status(NODE)
     require(after["incarnation"] != before["incarnation"], f"node {NODE} has kept its incarnation without its disk")
     require(after["membership"]["configs"] == before["membership"]["configs"], f"the voters changed: {after['membership']}")
@@ -41,7 +41,7 @@ def lost_disk(cluster: Cluster) -> str:
 
 def damaged_log(cluster: Cluster) -> str:
     damage_log(cluster, NODE)
-    cluster.operator.type(REJOIN)
+    _rejoin(cluster, NODE)
     remove_retired_data(cluster, NODE)
     return "rebuilt through its unit"
 
@@ -69,3 +69,7 @@ def remove_retired_data(cluster: Cluster, node: int) -> None:
             for command in finding["fix_commands"]:
                 cluster.operator.type(f"{shlex.join(command)} --yes --confirm {NAME}")
     require(not any(data.glob("retired-*")), "the advice of doctor did not remove the retired data")
+
+
+def _rejoin(cluster: Cluster, node: int) -> None:
+    cluster.operator.type(f"raftctl rejoin-node {node} --yes --confirm {NAME}")

@@ -48,6 +48,7 @@ def snapshot(cluster: Cluster) -> str:
 
 
 def purge_log(cluster: Cluster) -> str:
+    cluster.clients.fill(megabytes=20)  # more than a segment, because a recovery leaves a short log
     upto, before = min(_indexes(cluster, "applied")), _megabytes(cluster)
     cluster.operator.type(f"raftctl purge-log --upto {upto} --snapshot --all --yes")
     purged, after = _indexes(cluster, "purged"), _megabytes(cluster)
