@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 
-from raft_engine import BEFORE_LOG, Config, EntryKind, open_raft
+from raft_engine import BEFORE_LOG, Config, EntryKind, LogId, open_raft
+from raft_engine.storage.files import Files
+from raft_engine.storage.interface import DurableStateMachine
 from tests.loopback import TIMING, free_members
 from tests.polling import DEADLINE_S, until
 
@@ -43,6 +46,32 @@ class Counter:
 
     def restore(self, chunks, last_log_id):
         self.value = int(b"".join(chunks))
+
+
+class SavedCounter(Counter, DurableStateMachine):
+    """Saves its value only when it is told to."""
+
+    def __init__(self, directory) -> None:
+        super().__init__()
+        self._file = directory / "counter"
+        self._state = json.loads(self._file.read_text()) if self._file.exists() else [0, 0, 0, 0]
+        self.value, self._saved = self._state[0], LogId(*self._state[1:])
+
+    def applied(self):
+        return self._saved
+
+    def apply(self, entries):
+        results = super().apply(entries)
+        self._state = [self.value, entries[-1].term, entries[-1].node_id, entries[-1].index]
+        return results
+
+    def restore(self, chunks, last_log_id):
+        super().restore(chunks, last_log_id)
+        self._state = [self.value, last_log_id.term, last_log_id.node_id, last_log_id.index]
+
+    def make_durable(self):
+        Files().replace(self._file, json.dumps(self._state).encode())
+        return 100
 
 
 class Services:

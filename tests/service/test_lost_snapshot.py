@@ -10,8 +10,7 @@ from raft_engine.errors import Damaged
 from raft_engine.lifecycle import lost_snapshot
 from raft_engine.storage.inspect.report import describe
 from tests.polling import until
-from tests.service.services import REPLAYING, Counter
-from tests.service.test_points import SavedCounter
+from tests.service.services import REPLAYING, Counter, SavedCounter
 
 pytestmark = pytest.mark.slow
 

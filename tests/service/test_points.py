@@ -3,47 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import json
 
 import pytest
 
-from raft_engine import LogId
 from raft_engine.lifecycle.replay import replay
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.storage.files import Files
-from raft_engine.storage.interface import DurableStateMachine
 from raft_engine.storage.log_reading import last_readable
 from tests.polling import until
-from tests.service.services import REPLAYING, Counter, Services
+from tests.service.services import REPLAYING, SavedCounter, Services
 
 pytestmark = pytest.mark.slow
-
-
-class SavedCounter(Counter, DurableStateMachine):
-    """Saves its value only when it is told to."""
-
-    def __init__(self, directory) -> None:
-        super().__init__()
-        self._file = directory / "counter"
-        self._state = json.loads(self._file.read_text()) if self._file.exists() else [0, 0, 0, 0]
-        self.value, self._saved = self._state[0], LogId(*self._state[1:])
-
-    def applied(self):
-        return self._saved
-
-    def apply(self, entries):
-        results = super().apply(entries)
-        self._state = [self.value, entries[-1].term, entries[-1].node_id, entries[-1].index]
-        return results
-
-    def restore(self, chunks, last_log_id):
-        super().restore(chunks, last_log_id)
-        self._state = [self.value, last_log_id.term, last_log_id.node_id, last_log_id.index]
-
-    def make_durable(self):
-        Files().replace(self._file, json.dumps(self._state).encode())
-        return 100
 
 
 async def add(leader, *numbers):

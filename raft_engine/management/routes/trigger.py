@@ -92,7 +92,8 @@ async def transfer_leader(call: Call, body: schema.TransferLeaderRequest) -> Rep
 @routes.action(
     "POST /v1/trigger/allow-next-revert",
     Role.ADMIN,
-    "Allow a member to rejoin once with less data than it acknowledged, or withdraw the permission. Leader only.",
+    "Allow a member to rejoin once with less data than it acknowledged, or withdraw the permission. Leader only. "
+    "If emptying the member would end the quorum, the reply has `effective.warning`.",
     codes=("node_not_found", "is_leader", *LEADER_ONLY),
 )
 async def allow_next_revert(call: Call, body: schema.AllowNextRevertRequest) -> Reply:
