@@ -130,8 +130,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     enable_elect: bool = True
     """Enables elections after an election timeout."""
     allow_log_reversion: bool = False
-    """Lets every node rejoin after it has lost data, without permission. Use this only in tests,
-    because acknowledged writes can be lost.
+    """Makes this node, while it leads, accept a member that returns with a shorter log or an empty
+    directory, without `allow-next-revert`. An emptied node still needs a quorum of the other voters,
+    and an older copy of a directory stays excluded. Use this only in tests, because acknowledged
+    writes can be lost.
     """
     on_unexpected_revert: Literal["fence", "panic"] = "fence"
     """What a leader does when a node returns without entries that the node had acknowledged.

@@ -317,7 +317,7 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
             _append(state, _membership((membership.configs[-1], voters), learners, membership.nodes), now, out)
             return
     for progress in leader.progress.values():
-        if progress.replaced_by and progress.is_armed(now) and _why_not(state, leader, now) is None:
+        if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id, incarnation = progress.peer.node_id, Incarnation(progress.replaced_by)
             if membership.learners.get(node_id) != incarnation:
                 _use_permission(leader, node_id)
@@ -329,6 +329,10 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
                     out,
                 )
                 return
+
+
+def _may_return(state: RaftState, progress: Progress, now: Millis) -> bool:
+    return progress.is_armed(now) or state.config.allow_log_reversion
 
 
 def _use_permission(leader: LeaderState, node_id: NodeId) -> None:

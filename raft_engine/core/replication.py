@@ -471,7 +471,7 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         progress.replaced_by = event.seen
         leader.is_settled = False
         detail = f"node {event.peer.node_id} returned as incarnation {event.seen[:8]}, the cluster expects {event.peer}"
-        if not progress.is_armed(now):
+        if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
     is_only_replaced = progress.counts or progress.is_only_replaced

@@ -622,7 +622,9 @@ class Member:
             return reply
         seen = self.raft.metrics()
         recollection = self._copy.recollect(request.asker, seen)
-        return msgspec.structs.replace(reply, recollection=recollection, admits=admits(seen, request.asker))
+        return msgspec.structs.replace(
+            reply, recollection=recollection, admits=admits(seen, self.raft.config, request.asker)
+        )
 
     # -- joining -----------------------------------------------------------------------------------
 

@@ -10,8 +10,9 @@ from unittest.mock import AsyncMock
 import httpx
 import pytest
 
-from raft_engine import ForwardToLeader, NotAdmitted
+from raft_engine import Config, ForwardToLeader, NotAdmitted
 from raft_engine.core import membership_change
+from tests.loopback import TIMING
 from tests.polling import until
 from tests.service.services import Services
 
@@ -102,3 +103,17 @@ async def test_a_permission_that_may_end_the_quorum_is_given_with_a_warning(tmp_
     assert reply.json()["effective"]["warning"] in caplog.text
     assert "warning" not in (await leader.trigger.allow_next_revert(2, False)).effective
     await services.stop()
+
+
+async def test_allow_log_reversion_admits_an_emptied_node_each_time(started, tmp_path):
+    config = Config(**TIMING, allow_log_reversion=True, on_unexpected_revert="panic")
+    services = await started(config=config)
+    leader = await services.leader()
+    lost = leader.node_id % 3 + 1
+    for count in (1, 2):
+        await services.stop(lost)
+        shutil.rmtree(tmp_path / str(lost))
+        await services.start(lost, config=config)
+        assert (await services.rafts[lost].client_write(b"1", forward=True)).result == count
+    me = services.rafts[lost].metrics().me
+    await leader.wait(60).metrics(lambda seen: seen.committed_membership.membership.is_voter(me), "a voter again")

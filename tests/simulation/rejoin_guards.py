@@ -474,7 +474,7 @@ WAY_B = (
         "blank_node_comes_in_without_permission",
         "scenario bootstrap/blank_returns",
         "core.membership_change",
-        "        if progress.replaced_by and progress.is_armed(now) and _why_not",
+        "        if progress.replaced_by and _may_return(state, progress, now) and _why_not",
         "        if progress.replaced_by and _why_not",
         "a directory removed by mistake is filled again without anybody knowing",
     ),
