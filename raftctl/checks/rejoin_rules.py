@@ -22,6 +22,7 @@ from raftctl.checks.member_rules import (
     voters_up_without,
 )
 from raftctl.checks.recovery_advice import (
+    TO_GROW,
     for_missing_directory,
     for_new_incarnation,
     for_older_copy,
@@ -29,6 +30,7 @@ from raftctl.checks.recovery_advice import (
     has_quorum_without,
     is_older_copy,
     must_retire,
+    to_add_again,
 )
 from raftctl.checks.space_rules import enough_space
 from raftctl.cluster.majority import in_every_majority, majority
@@ -97,6 +99,8 @@ def _identity(observed: Observation, target: int) -> Finding:
         if report is not None and report.is_misplaced and report.error is not None:
             hint = report.error.hint
         return finding("identity", False, f"node {target} {why}", threshold, hint=hint)
+    if observed.knows_members and target not in observed.membership.members:
+        return finding("identity", False, f"node {target} is not a member", threshold, hint=to_add_again(status))
     incarnations = observed.membership.incarnations.get(target, ())
     named = f"expected: {listed(incarnation[:8] for incarnation in incarnations)}" if incarnations else "none expected"
     measured = f"{status.cluster}/{target}, incarnation {status.incarnation[:8]}, {named}"
@@ -141,7 +145,10 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     holds = bool(up) and len(up) >= needed
-    hint = "a cluster of one node has no others to rebuild it from" if voters == (target,) else see("doctor")
+    hint = see("doctor")
+    if voters == (target,):
+        grow = TO_GROW.under("if its data is intact") if observed.is_up(target) else ""
+        hint = Advice("a cluster of one node has no others to rebuild it from", grow, hint)
     result = finding("holders-without-target", holds, measured, f"at least {needed}", hint="" if holds else hint)
     if holds and len(up) < quorum:
         stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"

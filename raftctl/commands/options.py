@@ -62,7 +62,7 @@ NodesArgument = Annotated[list[int], argument("NODE...", "Node id or host.", min
 BackupArgument = Annotated[Path, argument("FILE|-", "The backup file; - reads stdin.")]
 ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
 ContextArgument = Annotated[str, argument("NAME", autocompletion=complete_contexts)]
-AllOption = Annotated[bool, option("--all", "Act on every node. The exit code is 10 if a node is unreachable.")]
+AllOption = Annotated[bool, option("--all", "Act on every node. The exit code is 10 if a node is skipped.")]
 AllContextsOption = Annotated[bool, option("--all-contexts", "Show one line for each context, worst first.")]
 KeyArgument = Annotated[str, argument("KEY")]
 ConsistencyOption = Annotated[str, option("--consistency LEVEL", "linearizable, lease or stale.")]

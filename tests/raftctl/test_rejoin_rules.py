@@ -30,6 +30,7 @@ from tests.raftctl.polls import (
 )
 
 READMIT = ["rejoin-node 3"]
+ADD = ["member add 3=127.0.0.1:9203,http://127.0.0.1:9103"]
 DIRECTORY_GONE = {"fatal": "moved", "fatal_code": "directory_gone"}
 EARLIER_INCARNATION = {"incarnation": "e" * 32}
 NO_MEMBER = {"configs": [[1, 2]], "incarnations": {}}
@@ -84,8 +85,8 @@ def test_a_dead_node_may_be_started_while_it_has_permission_to_rejoin(target):
         "an older copy": (poll(own={3: OLDER_COPY}), "lost", READMIT),
         "it has lost entries": (poll(replication={3: REVERTED}), "lost", READMIT),
         "an earlier incarnation": (poll(own={3: EARLIER_INCARNATION}), "lost", READMIT),
-        "no member": (poll(membership=NO_MEMBER), "none expected", []),
-        "blank and no member": (poll(membership=NO_MEMBER, own={3: BLANK}), "none expected", []),
+        "no member": (poll(membership=NO_MEMBER), "not a member", ADD),
+        "blank and no member": (poll(membership=NO_MEMBER, own={3: BLANK}), "not a member", ADD),
         "another cluster id": (poll(own={3: {"cluster_id": "d" * 32}}), "demo/3", []),
         "another cluster name": (poll(own={3: {"cluster": "billing"}}), "billing/3", []),
     },

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from tests.messages import advised, mentions
-from tests.raftctl.fake_cluster import REFUSED, log_id, problem
+from tests.raftctl.fake_cluster import REFUSED, log_id, problem, url
 
 FORCE = "trigger elect --node 3 --force --yes --confirm demo -o json"
 HANDOVER, CAMPAIGN = "/v1/trigger/transfer-leader", "/v1/trigger/elect"
@@ -129,3 +129,11 @@ def test_the_end_of_a_wait_is_no_failure_of_a_slow_node(cluster, raftctl, clock,
 
     cluster.answers("/v1/status", *[slowly] * 50, method="GET", node=3)
     raftctl(f"health --wait --timeout {timeout_ms}ms", code=11)
+
+
+def test_a_lone_node_that_cannot_start_is_not_advised_to_rejoin(cluster, raftctl, clock):
+    cluster.lead(None)
+    alarm = {"code": "cannot_start", "hint": "raftctl rejoin-node 1"}
+    cluster.nodes[1].update(state="shutdown", membership={"nodes": {}}, alarms=[alarm])
+    printed = raftctl(f"doctor -e {url(1)}", code=11).out
+    assert ("raft-engine inspect" in printed, "rejoin-node" in printed) == (True, False)
