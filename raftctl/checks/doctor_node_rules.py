@@ -374,9 +374,8 @@ def _free_space_hint(status: NodeStatus) -> Hint:
     """Return how to free space. A purge is suggested only if it would delete something."""
     end = index_of(status.snapshot)
     if status.stopped or status.fatal is not None:
-        return (
-            f"free disk space or enlarge the disk, by at least {human_bytes(SPACE_RESERVE_BYTES)}, then restart its process"
-        )
+        free = f"free disk space or enlarge the disk, by at least {human_bytes(SPACE_RESERVE_BYTES)}"
+        return f"{free}, then restart its process unless it returns by itself"
     ways = "free disk space, delete keys, or enlarge the disk" if status.kv else "free disk space, or enlarge the disk"
     if end > index_of(status.purged):
         return Advice(ways, "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))

@@ -59,10 +59,20 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
         columns.append(Column("APPLICATION", spare=0 if len({*versions} - {""}) > 1 else 8))
         rows = [[*row[:-1], version or "-", row[-1]] for row, version in zip(rows, versions, strict=True)]
     columns.append(Column("NOTE", below=True))
-    if wide and not observed.is_etcd:  # the sizes come last, because scripts count the other columns
-        columns += [Column(title, right=True) for title in ("DATA", "LOG", "FREE")]
-        rows = [[*row, *_sizes(node.status)] for row, node in zip(rows, observed.nodes, strict=True)]
+    if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
+        columns += [Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE")]
+        rows = [
+            [*row, *_durations(observed, node), *_sizes(node.status)] for row, node in zip(rows, observed.nodes, strict=True)
+        ]
     return Table(columns, rows)
+
+
+def _durations(observed: Observation, node: NodeReport) -> list[str]:
+    """Return how long a node's syncs take, and a round trip from the leader to that node."""
+    target = observed.replication(node.node_id) if node.node_id is not None else None
+    sync_ms = None if node.status is None else node.status.sync_ms
+    round_trip_ms = None if target is None else target.round_trip_ms
+    return ["<1 ms" if millis is not None and millis < 1 else human_ms(millis) for millis in (sync_ms, round_trip_ms)]
 
 
 def _sizes(status: NodeStatus | None) -> list[str]:

@@ -372,7 +372,7 @@ def test_the_wide_status_ends_with_the_sizes_that_a_node_reports(cluster, raftct
     cluster.nodes[2] |= {"kv": {"bytes": 5}, "free_bytes": 0}
     cluster.down[3] = REFUSED
     rows = [" ".join(line.split()) for line in raftctl("status -o wide").out.splitlines()[2:]]
-    for row, end in zip(rows, ("NOTE DATA LOG FREE", "7 B 8 B 9 B", "5 B - 0 B", "- - -"), strict=True):
+    for row, end in zip(rows, ("NOTE SYNC RTT DATA LOG FREE", "7 B 8 B 9 B", "5 B - 0 B", "- - -"), strict=True):
         assert row.endswith(end)
 
 
@@ -381,3 +381,9 @@ def test_status_points_to_doctor_if_something_is_wrong(cluster, raftctl, down):
     cluster.down.update(dict.fromkeys(down, REFUSED))
     shown = raftctl("status")
     assert ("raftctl doctor" in shown.err, "doctor" in shown.out) == (bool(down), False)
+
+
+def test_the_wide_status_has_the_durations_of_syncs_and_round_trips(cluster, raftctl):
+    cluster.nodes[2]["sync_ms"] = 0.3
+    cluster.target(2)["round_trip_ms"] = 80.2
+    assert "<1 ms 80 ms" in " ".join(raftctl("status -o wide").out.split())
