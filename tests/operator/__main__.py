@@ -3,6 +3,7 @@
     python -m tests.operator --commands 2000                 seeds from 1 on, until so many commands
     python -m tests.operator --commands 100000 --first 5000 --jobs 2
     python -m tests.operator --seed 17 --only 3,9,9.0        replay these steps of one seed
+    python -m tests.operator --table "empty: purge" --trace  the cells of table.py that match a pattern
 
 Each seed runs in a forked process. See docs/internals/testing.md.
 
@@ -41,6 +42,7 @@ import os
 import pickle
 import pkgutil
 import random
+import re
 import select
 import shlex
 import shutil
@@ -109,10 +111,10 @@ class _Crashes(logging.Handler):
 
 
 class Job:
-    """One seed in a process of its own."""
+    """One seed in a process of its own. `kind` is a class to run in place of `Simulation`."""
 
-    def __init__(self, seed, **options):
-        self.seed = seed
+    def __init__(self, seed, kind=None, **options):
+        self.seed, self._kind = seed, kind
         self._root = _new_directory()
         self._pipe, writing = os.pipe()
         sys.stdout.flush()
@@ -130,7 +132,7 @@ class Job:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.setitimer(signal.ITIMER_VIRTUAL, _SEED_CPU_S_MAX)
         os.chdir(self._root)
-        outcome = Simulation(self._root, self.seed, **options).run()
+        outcome = (self._kind or Simulation)(self._root, self.seed, **options).run()
         with os.fdopen(writing, "wb") as pipe:
             pickle.dump(outcome, pipe)
 
@@ -236,6 +238,22 @@ def campaign(options):
     return failures
 
 
+def table(options):
+    """Run the chosen cells of the table of states and commands; return whether there are any, and all have passed."""
+    from tests.operator.cell import CellRun
+    from tests.operator.table import TABLE
+
+    cells = [(state, name) for state, row in TABLE.items() for name in row if re.search(options.table, f"{state}: {name}")]
+    failures = 0
+    for state, name in cells:
+        outcome = Job(options.first, CellRun, state=state, name=name).outcome()
+        failures += bool(outcome.kind)
+        if outcome.kind or options.trace:
+            print(f"== {state}: {name}", *outcome.log, outcome.text, sep="\n", flush=True)
+    print(f"{len(cells)} cells, {failures} failed")
+    return bool(cells) and not failures
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.operator", description=__doc__.partition("\n")[0])
     parser.add_argument("--commands", type=int, default=2000, help="end after so many commands")
@@ -250,6 +268,7 @@ def main():
     parser.add_argument("--shorten", action="store_true", help="with --seed: look for the shortest sequence")
     parser.add_argument("--trace", action="store_true", help="also print the output of commands")
     parser.add_argument("--fault", help="put back this fault of known_faults.py")
+    parser.add_argument("--table", nargs="?", const="", metavar="PATTERN", help='run the cells "STATE: COMMAND" of table.py')
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets is part of a run
         ctypes.CDLL(None).personality(_ADDR_NO_RANDOMIZE)  # objects are hashed by their addresses
@@ -259,6 +278,8 @@ def main():
 
         put_back(options.fault)
     load()
+    if options.table is not None:
+        return 0 if table(options) else 1
     if options.seed is None:
         return 1 if campaign(options) else 0
     outcome = Job(options.seed, only=options.only, is_traced=options.trace, **_profile(options)).outcome()

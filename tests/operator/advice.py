@@ -41,7 +41,7 @@ class Operator:
             findings = [(desk, one) for desk in self._desks() for one in self._findings(desk)]
             if world.violations or (not findings and not world.illness()):
                 return
-            if not any(self._follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
+            if not any(self.follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
                 sleep(ELECTION_S)
                 if world.let_lock_expire():
                     self._tried.clear()
@@ -66,7 +66,7 @@ class Operator:
             found = [one for one in found if one["severity"] != "info"]
         return [one for one in found if self.world.foreign is None or self.world.foreign.url not in one["evidence"]]
 
-    def _follow(self, advice, node, desk):
+    def follow(self, advice, node, desk):
         """Do the first thing in a text that can be done; return whether there was one."""
         for words, act in BY_HAND.items():
             if (found := re.search(words, advice)) and act(self, node, found):
@@ -92,9 +92,7 @@ class Operator:
             if command.code == 5 and is_plain:
                 self.world.fail("bad advice", f"doctor says {command}, which is refused")
             elif (
-                not self._follow(hint, node, desk)
-                and (more := re.search(r"--override [\w-]+", hint))
-                and more[0] not in line
+                not self.follow(hint, node, desk) and (more := re.search(r"--override [\w-]+", hint)) and more[0] not in line
             ):
                 self._type(f"{line} {more[0]}", node, desk)
 

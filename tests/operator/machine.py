@@ -91,6 +91,7 @@ class Machine:
         self.stopped_by = self.wiped_by = None
         """The command whose request has stopped or wiped its engine last."""
         self.wipes = 0
+        self.stays_on_damage = False
         self._thread = self._ending = self._loop = None
         self._starting, self._seen = [], ()
 
@@ -119,7 +120,13 @@ class Machine:
     async def _serve(self, process):
         self._ending = asyncio.Event()
         host = ServedHost(APPLICATION) if self.application else KeyValueHost()
-        node = await Node.open(load_node_config(self.config), host, self._ending, settings_file=SettingsFile(self.config))
+        node = await Node.open(
+            load_node_config(self.config),
+            host,
+            self._ending,
+            settings_file=SettingsFile(self.config),
+            stays_on_damage=self.stays_on_damage,
+        )
         node.machine = self
         if process.is_unplugged:
             self._ending.set()

@@ -40,6 +40,22 @@ class Outcome:
     text: str = ""
 
 
+def outcome_of(world, live, labels):
+    """Run `live()` in virtual time."""
+    outcome = Outcome(world.counts, world.events, world.log, labels)
+
+    def main():
+        try:
+            live()
+        except Violation as violation:
+            outcome.kind, outcome.text = violation.kind, str(violation)
+        except Exception:
+            outcome.kind, outcome.text = "simulator", traceback.format_exc()
+
+    kernel.run(main)
+    return outcome
+
+
 class Simulation:
     """
     Args:
@@ -71,18 +87,7 @@ class Simulation:
         drawing.write_runbooks(root)
 
     def run(self):
-        outcome = Outcome(self.world.counts, self.world.events, self.world.log, self.labels)
-
-        def main():
-            try:
-                self._live()
-            except Violation as violation:
-                outcome.kind, outcome.text = violation.kind, str(violation)
-            except Exception:
-                outcome.kind, outcome.text = "simulator", traceback.format_exc()
-
-        kernel.run(main)
-        return outcome
+        return outcome_of(self.world, self._live, self.labels)
 
     def _live(self):
         world, rng = self.world, self.rng

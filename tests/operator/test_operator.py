@@ -12,6 +12,7 @@ import pytest
 from raftctl.command_table import COMMANDS
 from tests.operator.drawing import DRAWS, IN_PROCEDURES, NOT_SIMULATED
 from tests.operator.known_faults import FAULTS
+from tests.operator.table import LINES, TABLE
 from tests.simulation.mutants import fits
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -26,6 +27,24 @@ def simulate(*words):
 def test_every_command_is_simulated_or_excused():
     commands = {path for path, entry in COMMANDS.items() if entry.function} | {"help"}
     assert sorted([*DRAWS, *IN_PROCEDURES, *NOT_SIMULATED]) == sorted(commands)
+
+
+def test_every_trigger_has_a_cell_for_every_state():
+    triggers = {path.removeprefix("trigger ") for path in COMMANDS if path.startswith("trigger ")}
+    assert triggers | {"rejoin-node", "health", "doctor"} <= LINES.keys()
+    assert [state for state, row in TABLE.items() if row.keys() != LINES.keys()] == []
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        pytest.param("(no quorum|empty|a snapshot): (elect --force|purge-log --all)", id="some", marks=pytest.mark.slow),
+        pytest.param("", id="all", marks=pytest.mark.full),
+    ],
+)
+def test_cells_of_the_table_hold(pattern):
+    ended = simulate("--table", pattern)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
 @pytest.mark.slow

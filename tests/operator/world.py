@@ -116,6 +116,11 @@ class World:
         """Record a violation; the run ends after the present step."""
         self.violations.append(Violation(kind, text))
 
+    def make_plain(self):
+        """Undo the draws: nodes of this version keep their keys in memory, need no token, and are all in the context."""
+        self.store, self.way, self.has_tokens = "memory", "all", False
+        self._old.clear()
+
     def new_name(self, stem):
         return f"{stem}{next(self.numbers)}"
 
@@ -255,6 +260,8 @@ class World:
                 return f"node {node} does not run as a member"
             if membership.nodes[node].raft != self.machines[node].node.advertised.raft:
                 return f"node {node} is not where its peers look for it"
+            if one.out_of_service:
+                return f"node {node} is out of service"
             if one.recovery or one.term != leader.term or one.last_log != leader.last_log:
                 return f"node {node} has not caught up"
             if progress and (progress.state is not ReplicationState.REPLICATE or progress.revert_armed_ms is not None):

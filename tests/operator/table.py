@@ -1,0 +1,127 @@
+"""What each of the main commands does in each state of a cluster.
+
+`states.py` has a function for each state, and `cell.py` runs and judges a cell.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+LINES = {
+    "elect": "trigger elect --node {node}",
+    "elect --force": "trigger elect --node {node} --force",
+    "heartbeat": "trigger heartbeat",
+    "snapshot": "trigger snapshot --node {node}",
+    "snapshot --all": "trigger snapshot --all",
+    "purge-log": "trigger purge-log --upto snapshot --snapshot --node {node}",
+    "purge-log --all": "trigger purge-log --upto snapshot --snapshot --all",
+    "transfer-leader": "trigger transfer-leader --to {node}",
+    "allow-next-revert": "trigger allow-next-revert --to {node}",
+    "rejoin-node": "rejoin-node {node}",
+    "health": "health",
+    "doctor": "doctor",
+}
+
+
+class Cell(NamedTuple):
+    """The exit code of a command, and the words with which it must name the obstacle."""
+
+    code: int
+    words: str = ""
+
+
+DONE = Cell(0)
+
+
+def _each(cell, *names):
+    return dict.fromkeys(names, cell)
+
+
+_ELECTIONS = ("elect", "elect --force")
+_ON_ONE = ("snapshot", "purge-log")
+_ON_ALL = ("snapshot --all", "purge-log --all")
+_BY_THE_LEADER = ("heartbeat", "transfer-leader", "allow-next-revert")
+_LOOKS = ("health", "doctor")
+
+_HEALTHY = {
+    "elect": Cell(5, "node 1 is the leader"),
+    **_each(DONE, "elect --force", *_ON_ONE, *_ON_ALL, *_BY_THE_LEADER, "rejoin-node", *_LOOKS),
+}
+_NO_QUORUM = {
+    **_each(Cell(11, "nodes 1 and 2 are missing"), *_ELECTIONS, *_BY_THE_LEADER),
+    **_each(DONE, *_ON_ONE),
+    **_each(Cell(10, "node 2 does not answer"), *_ON_ALL),
+    "rejoin-node": Cell(5, "nodes 1 and 2 are missing"),
+    **_each(Cell(11, "NO QUORUM"), *_LOOKS),
+}
+
+TABLE = {
+    "no quorum": _NO_QUORUM,
+    "hidden quorum": _NO_QUORUM | _each(DONE, *_ELECTIONS),
+    "no leader": {
+        **_each(DONE, *_ELECTIONS, *_ON_ONE, *_ON_ALL),
+        **_each(Cell(11, "no leader"), *_BY_THE_LEADER, *_LOOKS),
+        "rejoin-node": Cell(5, "no node leads"),
+    },
+    "down": {
+        **_each(Cell(4, "node 3 does not answer"), *_ELECTIONS, *_ON_ONE),
+        **_each(Cell(5, "node 3 does not answer"), "transfer-leader", "rejoin-node"),
+        **_each(Cell(10, "node 3 does not answer"), *_ON_ALL, "health"),
+        "heartbeat": Cell(0, "not by 3"),
+        "allow-next-revert": DONE,
+        "doctor": Cell(10, "connection refused"),
+    },
+    "cut off": {
+        **_each(Cell(5, "cannot reach node 3"), *_ELECTIONS, "transfer-leader", "rejoin-node"),
+        **_each(DONE, *_ON_ONE, *_ON_ALL, "allow-next-revert"),
+        "heartbeat": Cell(0, "not by 3"),
+        **_each(Cell(10, "node 3 is not reachable from the leader"), *_LOOKS),
+    },
+    "empty": {
+        **_each(Cell(5, "node 3 is empty"), "elect", *_ON_ONE),
+        **_each(Cell(5, "node 3 lost its data directory"), "elect --force", "transfer-leader"),
+        **_each(Cell(10, "node 3 is empty"), *_ON_ALL),
+        "heartbeat": Cell(0, "not by 3"),
+        **_each(DONE, "allow-next-revert", "rejoin-node"),
+        **_each(Cell(10, "node 3 is not admitted"), *_LOOKS),
+    },
+    "receiving a snapshot": {
+        **_each(Cell(5, "node 3 is waiting for a snapshot"), "elect", *_ON_ONE, "transfer-leader"),
+        "elect --force": Cell(0, "node 3 is waiting for a snapshot"),
+        **_each(Cell(10, "waiting for a snapshot"), *_ON_ALL, "health"),
+        **_each(DONE, "heartbeat", "allow-next-revert", "rejoin-node"),
+        "doctor": Cell(10, "receiving a snapshot"),
+    },
+    "damaged": {
+        "elect": Cell(5, "node 3 has damaged data"),
+        **_each(Cell(0, "node 3 has damaged data"), "elect --force", "transfer-leader"),
+        **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat", "allow-next-revert", "rejoin-node"),
+        **_each(Cell(10, "state_damaged"), *_LOOKS),
+    },
+    "without its log": {
+        **_each(Cell(5, "engine of node 3 is stopped"), *_ELECTIONS, "snapshot", "transfer-leader"),
+        "purge-log": Cell(5, "engine is not running"),
+        **_each(Cell(10, "node 3 has a stopped engine"), *_ON_ALL),
+        "heartbeat": Cell(0, "not by 3"),
+        **_each(DONE, "allow-next-revert", "rejoin-node"),
+        **_each(Cell(10, "cannot_start"), *_LOOKS),
+    },
+    "drained": _HEALTHY | _each(Cell(0, "is drained"), "elect --force", "doctor"),
+    "removed": {
+        **_each(Cell(5, "voters are 1, 2 and 3"), *_ELECTIONS),
+        **_each(Cell(13, "not a member"), "transfer-leader", "allow-next-revert"),
+        **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat", "health"),
+        "rejoin-node": Cell(5, "not a member"),
+        "doctor": Cell(10, "not a member"),
+    },
+    "one voter": {
+        **_each(Cell(0, "already"), *_ELECTIONS, "transfer-leader"),
+        **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat"),
+        "allow-next-revert": Cell(5, "node 1 leads"),
+        "rejoin-node": Cell(5, "no other voter"),
+        **_each(Cell(0, "tolerates no failure"), *_LOOKS),
+    },
+    "two voters": _HEALTHY | {"allow-next-revert": Cell(0, "end the quorum"), "rejoin-node": Cell(0, "writes stop")},
+    "mixed versions": _HEALTHY | {"doctor": Cell(0, "different versions")},
+    "recovered": _HEALTHY,
+}
