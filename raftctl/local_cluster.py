@@ -25,6 +25,7 @@ from raftctl.config.environment import variable, without_secrets
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path, path_of, state_path, variable_path
+from raftctl.config.writable import check_writable
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, usage
 
@@ -121,11 +122,12 @@ class Sandbox:
         return sandbox
 
     @classmethod
-    def create(cls, directory: Path, count: int, base_port: int, *, tls: bool = False) -> Sandbox:
+    def create(cls, directory: Path, count: int, base_port: int, *, tls: bool = False, dry_run: bool = False) -> Sandbox:
         """Write the configuration of all nodes.
 
         Args:
             tls: Whether to also create certificates for the nodes and for a client.
+            dry_run: Whether to make only the checks.
 
         Raises:
             CtlError: Ports or directory cannot be used.
@@ -145,6 +147,9 @@ class Sandbox:
                 raise CtlError(
                     "config", f"{directory} is not empty, and is not a local cluster", hint="choose another --dir"
                 )
+            if dry_run:
+                check_writable(directory / _STATE_FILE, makes_directories=True)
+                return sandbox
             if tls:
                 sandbox._make_certificates()
             for number in nodes:

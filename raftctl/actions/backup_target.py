@@ -27,6 +27,7 @@ from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, 
 from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.advice import Advice, Command, Hint
 from raftctl.config.locking import inherit
+from raftctl.config.writable import check_writable
 from raftctl.errors import CtlError, usage
 from raftctl.text import human_bytes
 
@@ -213,6 +214,18 @@ def _is_ours_alone(descriptor: int) -> bool:
     except OSError:
         return False
     return True
+
+
+def check_part_file(path: Path) -> None:
+    """Check, for a dry run, that a `PartFile` could be created.
+
+    Raises:
+        CtlError: `target_failed` if the file cannot be written.
+    """
+    try:
+        check_writable(path, replaces=True)
+    except OSError as error:
+        raise _failed(path.parent, f"cannot be written: {error.strerror}", _ELSEWHERE) from error
 
 
 class PartFile:

@@ -23,6 +23,7 @@ from raftctl.cluster.models import LogId
 from raftctl.config.locking import write_synced
 from raftctl.config.paths import path_of
 from raftctl.config.reading import as_argument_error, read_bytes
+from raftctl.config.writable import check_writable
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
@@ -45,8 +46,8 @@ def plan_recovery(
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
     written = to if error is None and not session.flags.dry_run else None
-    if written is not None:
-        _write(path_of(written, "--to", code="usage"), encode_plan(plan))
+    if to is not None and error is None:
+        _write(path_of(to, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
         "level_until": choice.level_until,
@@ -116,13 +117,16 @@ def _read(name: str) -> Report:
             raise usage(f"{name} is a directory, not a report", TO_REPORT) from error
 
 
-def _write(path: Path, data: bytes) -> None:
+def _write(path: Path, data: bytes, *, dry_run: bool) -> None:
     """Write a new file, durably.
 
     Raises:
         CtlError: `usage` if the file exists; `output_failed` if the file cannot be written.
     """
     try:
+        if dry_run:
+            check_writable(path)
+            return
         with path.open("xb") as file:
             write_synced(file, data)
     except FileExistsError as error:

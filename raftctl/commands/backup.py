@@ -15,7 +15,7 @@ from raftctl.actions import backup_save
 from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_save import Recording, SavePlan, Saver
-from raftctl.actions.backup_target import Target
+from raftctl.actions.backup_target import PART_SUFFIX, Target, check_part_file
 from raftctl.actions.digest_comparison import compare, view_of
 from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget, verify_snapshot
 from raftctl.actions.etcd.snapshot import is_snapshot
@@ -104,6 +104,8 @@ def save(
         raise usage(f"--forget {forget}: not a cluster id", "give at least the first 8 hex digits of the id")
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
     plan = saver.plan(target, place, retention, forget)
+    if session.flags.dry_run and place is not None:
+        check_part_file(place.path / PART_SUFFIX if place.is_directory else place.path)
     if not approve(session, plan):
         return
     if compare:
@@ -208,8 +210,9 @@ def verify(
             return
         summary = BackupFile(stream, name).read_to_the_end()
     recording = Recording(is_recorded=False)
-    if record and not session.flags.dry_run:
+    if record:
         _require_same_cluster(session, summary.about.cluster_id, name)
+    if record and not session.flags.dry_run:
         recording = backup_save.record(session, summary, "standard input" if is_pipe(file) else str(file.absolute()))
         if recording.failure:
             session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")

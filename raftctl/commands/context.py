@@ -71,12 +71,12 @@ def _flat(value: object) -> str:
 def use(session: Session, name: ContextArgument) -> None:
     """Make a context the current one."""
     changed = read_config().current_context != name
+    use_context(name, dry_run=session.flags.dry_run)
     if session.flags.dry_run:
         session.output.show(
             "plan", {"use": name, "changed": changed}, [f"would make {name} the current context"], names=[name]
         )
         return
-    use_context(name)
     for winner in ("ENDPOINT", "CONTEXT"):
         if variable(winner) not in {None, name}:
             session.output.warn(f"RAFTCTL_{winner} is set and takes precedence in this shell; run: unset RAFTCTL_{winner}")
@@ -125,10 +125,10 @@ def add(
         driver=drivers.get(None),
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items() if node_id is not None},
     )
+    current = add_context(name, entry, dry_run=flags.dry_run)
     if flags.dry_run:
         session.output.show("plan", {"add": name}, [f"would add the context {name}"], names=[name])
         return
-    current = add_context(name, entry)
     view = [f"added: {name}{' (current)' if current else ''}"]
     data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
     if from_kubeadm:
@@ -184,10 +184,10 @@ def absolute_file(path: Path | None, where: str) -> str | None:
 
 def remove(session: Session, name: ContextArgument) -> None:
     """Remove a context. The cluster is not changed."""
+    remove_context(name, dry_run=session.flags.dry_run)
     if session.flags.dry_run:
         session.output.show("plan", {"remove": name}, [f"would remove the context {name}"], names=[name])
         return
-    remove_context(name)
     session.output.show("context", {"name": name, "removed": True}, [f"removed: {name}"], names=[name])
 
 

@@ -51,11 +51,13 @@ def refresh(session: Session) -> None:
     parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
     data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed, "changed": bool(parts)}
     what = "; ".join(parts) or "its endpoints already match the members"
+    if parts:
+        change_context(
+            name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files), dry_run=session.flags.dry_run
+        )
     if session.flags.dry_run:
         session.output.show(
             "plan", data, [f"context {name} would change: {what}", "Nothing was done: --dry-run."], names=[name]
         )
         return
-    if parts:
-        change_context(name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files))
     session.output.show("context", data, [f"context {name}: {what}"], names=[name])

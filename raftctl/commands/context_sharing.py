@@ -86,8 +86,12 @@ def export(
     path = path_of(str(to or f"{source.stem.removeprefix('client-')}-{name}.toml"), "--to", code="usage")
     if str(path) == "-":
         raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
-    if not flags.dry_run:
-        write([NewFile(path, access.encoded())], replaces=_is_access_file(path), hint="name another file with --to")
+    write(
+        [NewFile(path, access.encoded())],
+        replaces=_is_access_file(path),
+        hint="name another file with --to",
+        dry_run=flags.dry_run,
+    )
     if folder is not None:
         _warn_if_not_admitted(session, folder, source, files.chain, access.token)
     view: list[Part] = [f"would write {printable(str(path))}"]
@@ -170,7 +174,8 @@ def import_context(
         "token_file": NewFile(folder / "token", access.token.encode(), SECRET),
     }
     paths = {field: str(new.path) if new.contents and field != "key" else None for field, new in wanted.items()}
-    with exclusive(config_path()):
+    dry_run = session.flags.dry_run
+    with exclusive(config_path(), dry_run=dry_run):
         present = read_config().contexts.get(name)
         if present is not None and not _may_replace(present, folder, endpoints, access.cacert):
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
@@ -179,17 +184,17 @@ def import_context(
         with suppress(CtlError):  # there may be no earlier certificate
             if present and files.chain and certificates_in(wanted["cert"].path)[0].not_before > files.chain[0].not_before:
                 session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
-        if session.flags.dry_run:
-            session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
-            return
 
         def save() -> None:
             if present is None:
-                add_context(name, ContextEntry(endpoints=endpoints, engine=access.engine, **paths))  # type: ignore[arg-type]
+                add_context(name, ContextEntry(endpoints=endpoints, engine=access.engine, **paths), dry_run=dry_run)  # type: ignore[arg-type]
             else:
-                change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths))
+                change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
 
-        write([new for new in wanted.values() if new.contents], replaces=True, first=[save])
+        write([new for new in wanted.values() if new.contents], replaces=True, first=[save], dry_run=dry_run)
+    if dry_run:
+        session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
+        return
     is_current = Settings(Flags()).context_name == name
     data = {"name": name, "current": is_current, "endpoints": list(endpoints)}
     done = f"{'updated' if present else 'added'}: {name}{' (current)' * is_current}; its credential is in {folder}"

@@ -46,12 +46,12 @@ def up(
     A stopped cluster restarts with its existing data.
     """
     path = sandbox_path(directory)
-    if session.flags.dry_run:
-        session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
-        return
+    dry_run = session.flags.dry_run
     remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
-    with exclusive(path):  # otherwise two commands could both create the cluster, or each find the ports in use by the other
-        sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
+    # Without the lock, two commands could both create the cluster, or each find the ports in use by the other.
+    with exclusive(path, dry_run=dry_run):
+        is_new = not (path / "sandbox.json").exists()
+        sandbox = Sandbox.create(path, nodes, base_port, tls=tls, dry_run=dry_run) if is_new else Sandbox.load(path)
         if base_port not in {BASE_PORT, sandbox.base_port}:
             message = f"the ports of the local cluster in {path} start at {sandbox.base_port}, not at {base_port}"
             raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
@@ -62,8 +62,12 @@ def up(
             message = f"the local cluster in {path} has {len(sandbox.state.nodes)} nodes, not {nodes}"
             raise CtlError("config", message, hint=remove)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
-        current = _write_context(sandbox)  # RAFTCTL_CONTEXT may already name this context
-        _ = session.settings.context  # an unknown context must fail before anything is started
+        current = _write_context(sandbox, dry_run=dry_run)
+        if session.settings.context_name != CONTEXT:
+            _ = session.settings.context  # an unknown context must fail before anything is started
+        if dry_run:
+            session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
+            return
         started = [number for number in sandbox.state.nodes if sandbox.start(number)]
     session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
@@ -140,12 +144,12 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
     return Advice(f"see the log: {logs}", "to restart all nodes", Command("dev down"), "then", Command("dev up"))
 
 
-def _write_context(sandbox: Sandbox) -> bool:
+def _write_context(sandbox: Sandbox, *, dry_run: bool) -> bool:
     cacert, cert, key = map(str, sandbox.client_files) if sandbox.client_files else (None, None, None)
     entry = ContextEntry(
         endpoints=tuple(sandbox.endpoints), cacert=cacert, cert=cert, key=key, sandbox=str(sandbox.directory)
     )
-    return add_context(CONTEXT, entry, replace=True)
+    return add_context(CONTEXT, entry, replace=True, dry_run=dry_run)
 
 
 def status(session: Session, directory: DirOption = None) -> None:
@@ -179,7 +183,9 @@ def start(session: Session, node: _Node, directory: DirOption = None) -> None:
     """Start the process of one node, and wait until it answers."""
     sandbox, number = _find(directory, node)
     changed = not sandbox.running(number)
-    if not session.flags.dry_run:
+    if session.flags.dry_run:
+        sandbox.check_ports([number] if changed else [])
+    else:
         with _client(session, sandbox) as client:
             sandbox.start(number)
             while not (sandbox.is_listening(number) and client.observe().status(number)):

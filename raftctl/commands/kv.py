@@ -6,15 +6,14 @@ import base64
 import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
+from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
-from raftctl.client.interface import find_key
 from raftctl.cluster.models import WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
 from raftctl.config.paths import path_of
@@ -47,27 +46,30 @@ def put(
     if if_absent and if_revision is not None:
         raise usage("--if-absent and --if-revision are mutually exclusive")
     data = _value(value, file)
+    _check_cluster_name(session)
     if session.flags.dry_run:
+        _check_write(session, key, if_revision, if_absent=if_absent)
         session.output.show(
             "plan", {"key": key, "bytes": len(data)}, [f"would write {len(data)} bytes to {key}"], names=[key]
         )
         return
-    _check_cluster_name(session)
     send = partial(session.client.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent)
     _write(session, key, "written", send)
 
 
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
-    if session.flags.dry_run:
-        is_there = True
-        with suppress(CtlError):  # this plan needs no cluster
-            is_there = find_key(session.client, typed_bytes(key), "linearizable") is not None
-        text = f"would delete {key}" + ", but there is no such key" * (not is_there)
-        session.output.show("plan", {"key": key, "changed": is_there}, [text], names=[key])
-        return
     _check_cluster_name(session)
-    if if_revision is None and read_key(session, typed_bytes(key)) is None:
+    is_needless = if_revision is None and read_key(session, typed_bytes(key)) is None
+    if session.flags.dry_run:
+        text = f"would delete {key}"
+        if is_needless:
+            text += ", but there is no such key"
+        else:
+            _check_write(session, key, if_revision)
+        session.output.show("plan", {"key": key, "changed": not is_needless}, [text], names=[key])
+        return
+    if is_needless:
         data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
         session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
         if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
@@ -163,6 +165,21 @@ def _check_cluster_name(session: Session) -> None:
     """
     if session.flags.confirm is not None:
         session.check_name(session.observe().cluster)
+
+
+def _check_write(session: Session, key: str, if_revision: int | None, *, if_absent: bool = False) -> None:
+    """Check, for a dry run, what the leader checks when a write arrives. The read needs a quorum, as the write does.
+
+    Raises:
+        CtlError: The write would be refused now.
+    """
+    found = read_key(session, typed_bytes(key))
+    leader = session.observe().leader_id
+    check_role(session, "write", [leader] if leader else [], f"change {printable(key)}")
+    revision = None if found is None else found.revision
+    if (if_absent and found is not None) or (if_revision is not None and if_revision != revision):
+        state = "does not exist" if found is None else f"is at revision {revision}"
+        raise CtlError("precondition_failed", f"the key {printable(key)} {state}", unchanged=True)
 
 
 def _value(value: str | None, file: Path | None) -> bytes:

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
-from raftctl.actions.backup_target import PartFile
+from raftctl.actions.backup_target import PartFile, check_part_file
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.key_requests import count_keys, pages
@@ -114,6 +114,8 @@ def export(
             output.raw(part)
 
     if session.flags.dry_run:
+        if path is not None:
+            check_part_file(path)
         data = _export(session, typed_bytes(prefix), lambda _lines: None)
     elif path is None:
         data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())

@@ -7,9 +7,7 @@ or has lost the directory that the run was working on.
 
 from __future__ import annotations
 
-import errno
 import hashlib
-import os
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Annotated, Final
@@ -20,6 +18,7 @@ from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.config.settings import OutputFormat
+from raftctl.config.writable import check_writable
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.output.prompt import Tier
@@ -158,13 +157,16 @@ def export(
     found.check_intact()
     data = found.path.read_bytes()[: found.whole_bytes]
     to = None if to is None or str(to) == STANDARD_INPUT else path_of(str(to), "--to", code="usage")
+    if to is not None:
+        with os_errors_as("config", f"{to} cannot be written"):
+            if session.flags.dry_run:
+                check_writable(to)
+            else:
+                write_durably(to, data)
     if session.flags.dry_run:
         _show_export_plan(session, found, len(data), to)
         return
-    if to is not None:
-        with os_errors_as("config", f"{to} cannot be written"):
-            write_durably(to, data)
-    elif session.settings.output is OutputFormat.TABLE:
+    if to is None and session.settings.output is OutputFormat.TABLE:
         session.output.raw(data)
         return
     digest = hashlib.sha256(data).hexdigest()
@@ -182,13 +184,6 @@ def export(
 
 
 def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | None) -> None:
-    """Print what an export would write.
-
-    Raises:
-        CtlError: The file exists; an export replaces nothing.
-    """
-    if to is not None and os.path.lexists(to):
-        raise CtlError("config", f"{to} cannot be written: {os.strerror(errno.EEXIST)}")
     fields = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
     where = "standard output" if to is None else str(to)
     view = [f"would write {len(found.records)} records, {size} bytes, to {where}", "Nothing was done: --dry-run."]

@@ -49,7 +49,7 @@ def support_bundle(
     """
     folder = f"raftctl-support-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")
-    is_piped = str(path) == "-" and not session.flags.dry_run
+    is_piped = str(path) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("cannot write an archive to a terminal (- means standard output)", "name a file, or use a pipe")
     check_absent([] if is_piped else [path], _OTHER_NAME)
@@ -66,11 +66,11 @@ def support_bundle(
             member = tarfile.TarInfo(f"{folder}/{name}")
             member.size, member.mtime = len(data), int(time.time())
             archive.addfile(member, io.BytesIO(data))
-    if not (session.flags.dry_run or is_piped):
-        write([NewFile(path, packed.getvalue())], hint=_OTHER_NAME)
+    if not is_piped:
+        write([NewFile(path, packed.getvalue())], hint=_OTHER_NAME, dry_run=session.flags.dry_run)
     for sentence in missing:
         session.output.warn(sentence)
-    if is_piped:
+    if is_piped and not session.flags.dry_run:
         session.output.raw(packed.getvalue())
         return
     contents = f"{counted(len(parts) + 1, 'file')}, {human_bytes(packed.tell())}, from {node_list(nodes)}"

@@ -1,7 +1,7 @@
 """Changes the configuration file: adds, removes and chooses contexts.
 
 The user's comments, order and quotes are kept, and so is a link to the file. The result is parsed
-before it replaces the old text.
+before it replaces the old text. With `dry_run`, a function makes all its checks and writes nothing.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse
 from raftctl.config.known_clusters import unbind
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path
+from raftctl.config.writable import check_writable
 from raftctl.errors import CtlError, or_error, os_errors_as, usage
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
@@ -38,54 +39,57 @@ def check_name(name: str) -> str:
 
 
 @contextmanager
-def _editing(name: str, *, forgets: bool = True, may_be_new: bool = False) -> Iterator[tuple[Path, str, ConfigFile]]:
+def _editing(
+    name: str, *, forgets: bool = True, may_be_new: bool = False, dry_run: bool
+) -> Iterator[tuple[Path, str, ConfigFile]]:
     """Lock the configuration file, and yield its path, its text and its parsed contents.
 
     With `forgets`, the context is unbound from its cluster afterwards.
     """
     path = config_path()
-    with exclusive(path):
+    with exclusive(path, dry_run=dry_run):
         text = text_of(path)
         config = parse(text, path)
         if name not in config.contexts and not may_be_new:
             raise no_such_context(name, config)
         yield path, text, config
-    if forgets:
+    if forgets and not dry_run:
         unbind(name)
 
 
-def use_context(name: str) -> None:
+def use_context(name: str, *, dry_run: bool = False) -> None:
     """Make `name` the current context, for whichever cluster its endpoints belong to now.
 
     Raises:
         CtlError: There is no such context.
     """
-    with _editing(name, forgets=False) as (path, text, config):
+    with _editing(name, forgets=False, dry_run=dry_run) as (path, text, config):
         document = tomlkit.parse(text)
         _set_current(document, name)
-        _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name))
-    unbind(name, is_same=True)
+        _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name), dry_run=dry_run)
+    if not dry_run:
+        unbind(name, is_same=True)
 
 
-def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> bool:
+def add_context(name: str, entry: ContextEntry, *, replace: bool = False, dry_run: bool = False) -> bool:
     """Add a context, and return whether it is the current context. It becomes current if no other context is."""
-    with _editing(name, may_be_new=True) as (path, text, config):
+    with _editing(name, may_be_new=True, dry_run=dry_run) as (path, text, config):
         check_name(name)
         if name in config.contexts and not replace:
             hint = Advice("choose another name, or remove it", Command("context remove", name))
             raise CtlError("config", f"the context {name!r} exists already", hint=hint)
-        return _put(path, text, config, name, entry)
+        return _put(path, text, config, name, entry, dry_run=dry_run)
 
 
-def change_context(name: str, change: Callable[[ContextEntry], ContextEntry]) -> None:
+def change_context(name: str, change: Callable[[ContextEntry], ContextEntry], *, dry_run: bool = False) -> None:
     """Apply a change to a context as the file has it now, not as it was read earlier. The context stays
     pinned to its cluster.
     """
-    with _editing(name, forgets=False) as (path, text, config):
-        _put(path, text, config, name, change(config.contexts[name]))
+    with _editing(name, forgets=False, dry_run=dry_run) as (path, text, config):
+        _put(path, text, config, name, change(config.contexts[name]), dry_run=dry_run)
 
 
-def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry) -> bool:
+def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry, *, dry_run: bool) -> bool:
     """Write a context; return whether it is the current one."""
     current = config.current_context if config.current_context in config.contexts else None
     current = current or name
@@ -97,7 +101,7 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
     else:
         contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
     _set_current(document, current)
-    _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
+    _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}), dry_run=dry_run)
     return current == name
 
 
@@ -108,9 +112,9 @@ def _without_unset(table: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def remove_context(name: str) -> None:
+def remove_context(name: str, *, dry_run: bool = False) -> None:
     """Remove a context. If that context was current, there is no current context afterwards."""
-    with _editing(name) as (path, text, config):
+    with _editing(name, dry_run=dry_run) as (path, text, config):
         current = config.current_context if config.current_context != name else None
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)
@@ -120,7 +124,7 @@ def remove_context(name: str) -> None:
         if not rest:
             del document["contexts"]
         _set_current(document, current)
-        _replace(path, _put_back(tomlkit.dumps(document), _header, end), ConfigFile(current, rest))
+        _replace(path, _put_back(tomlkit.dumps(document), _header, end), ConfigFile(current, rest), dry_run=dry_run)
 
 
 def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
@@ -178,7 +182,7 @@ def _put_back(text: str, header: str, comments: str) -> str:
     return text[:at] + comments + text[at:]
 
 
-def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
+def _replace(path: Path, text: str, wanted: ConfigFile, *, dry_run: bool) -> None:
     """Write the file, after checking that the new text parses to `wanted`. A symbolic link stays, and its
     target is changed.
     """
@@ -188,6 +192,10 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
     target = Path(os.path.realpath(path))
     hint = "set HOME or RAFTCTL_CONFIG to a writable location"
     with os_errors_as("config", f"{path} cannot be written", hint=hint):
+        if dry_run:
+            if not os.access(target, os.W_OK):  # a writable file is overwritten if it cannot be replaced
+                check_writable(target, replaces=True, makes_directories=True)
+            return
         target.parent.mkdir(parents=True, exist_ok=True)
         before = target.read_bytes() if target.exists() else b""
         data = (text.replace("\n", "\r\n") if b"\r\n" in before else text).encode()

@@ -22,15 +22,16 @@ _held: Final[set[tuple[int, Path]]] = set()
 
 
 @contextmanager
-def exclusive(path: str | Path) -> Iterator[None]:
+def exclusive(path: str | Path, *, dry_run: bool = False) -> Iterator[None]:
     """Lock a file against other processes and threads that edit it, and wait for them if necessary. Reentrant.
 
     The lock is on the file's directory, as the file itself is replaced. If the directory cannot be opened,
     the edit goes ahead and reports its own errors. On a file system without locks, a warning is shown.
+    A dry run takes no lock, because that would create the directory.
     """
     folder = Path(os.path.realpath(path)).parent
     mine = threading.get_ident(), folder
-    if mine in _held:
+    if dry_run or mine in _held:
         yield
         return
     with ExitStack() as held:

@@ -18,6 +18,7 @@ from raft_engine.common.durable import sync_directory
 from raftctl import signals
 from raftctl.advice import Hint
 from raftctl.config.locking import inherit, write_synced
+from raftctl.config.writable import check_writable
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
@@ -47,7 +48,12 @@ def check_absent(paths: Sequence[Path], hint: Hint) -> None:
 
 
 def write(
-    files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "", first: Sequence[Callable[[], None]] = ()
+    files: Sequence[NewFile],
+    *,
+    replaces: bool = False,
+    hint: Hint = "",
+    first: Sequence[Callable[[], None]] = (),
+    dry_run: bool = False,
 ) -> None:
     """Write the files. Missing directories are created so that only this user can access them.
 
@@ -55,6 +61,7 @@ def write(
         hint: The hint for the error if a file exists.
         first: Functions that are called once all temporary files are written. If a function fails, no file is
             written.
+        dry_run: Whether to make only the checks. `first` is called then too, and must write nothing itself.
 
     Raises:
         CtlError: `refused` if a file exists; `target_failed` if a file cannot be written.
@@ -63,6 +70,22 @@ def write(
         check_absent([file.path for file in files], hint)
     targets = [file._replace(path=_behind_link(file.path)) for file in files]
     files = list({(os.path.realpath(file.path.parent), file.path.name): file for file in targets}.values())
+    try:
+        if dry_run:
+            for file in files:
+                check_writable(file.path, replaces=replaces, makes_directories=True)
+            for call in first:
+                call()
+        else:
+            _write_together(files, first, replaces=replaces)
+    except FileExistsError as error:
+        raise CtlError("refused", f"{error.filename2 or error.filename} exists; it was kept", hint=hint) from error
+    except OSError as error:
+        message = f"{error.filename or files[0].path} cannot be written: {error.strerror}"
+        raise CtlError("target_failed", message, hint="make it writable, or choose another location") from error
+
+
+def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]], *, replaces: bool) -> None:
     drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
     try:
@@ -76,11 +99,6 @@ def write(
                 _put(draft, file.path, replaces=replaces)
             for directory in {file.path.parent for file in files}:
                 sync_directory(directory)
-    except FileExistsError as error:
-        raise CtlError("refused", f"{error.filename2 or error.filename} exists; it was kept", hint=hint) from error
-    except OSError as error:
-        message = f"{error.filename or files[0].path} cannot be written: {error.strerror}"
-        raise CtlError("target_failed", message, hint="make it writable, or choose another location") from error
     finally:
         for draft, _file in drafts:
             with contextlib.suppress(OSError):

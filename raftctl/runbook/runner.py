@@ -528,6 +528,9 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     Raises:
         CtlError: The run would be refused now.
     """
+    _check_receipt(file)
+    if file.outcome not in RESUMABLE:
+        _check_ended_as_asked(file, undo=undo)
     runbook, progress = typed or runbook_of(file.began), file.progress
     run = Run(session, runbook, progress, _overrides(session, file))
     run.run_id, undo = file.run_id, undo or progress.undoing
@@ -647,18 +650,25 @@ def _check_rest(run: Run, plan: Plan) -> None:
 
 def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:
     """Report that the run has ended. Write the receipt if a crash kept the run from writing it."""
-    message = str(file.records[-1].get("message"))
-    if file.outcome == "done" and not undo:
-        session.output.note(f"run {file.run_id} has already finished, with this result:")
-        _finish(session, runbook, journal, is_new=False)
-    elif file.outcome == _FINISHED_ELSEWHERE and not undo:
-        _show_unchanged(session, runbook, file.began.cluster, file.run_id, message)
-    elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
-        raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
-    elif undo and file.outcome != "done":
+    _check_ended_as_asked(file, undo=undo)
+    if undo:
         message = f"there is nothing to roll back: run {file.run_id} has already ended ({file.outcome})"
         _show_undone(session, journal, message, changed=False)
+    elif file.outcome == "done":
+        session.output.note(f"run {file.run_id} has already finished, with this result:")
+        _finish(session, runbook, journal, is_new=False)
     else:
+        _show_unchanged(session, runbook, file.began.cluster, file.run_id, str(file.records[-1].get("message")))
+
+
+def _check_ended_as_asked(file: RunFile, *, undo: bool) -> None:
+    """Refuse to resume a run that has ended without finishing, and to roll back a run that has finished."""
+    if not undo and file.outcome in {"done", _FINISHED_ELSEWHERE}:
+        return
+    if file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
+        message = str(file.records[-1].get("message"))
+        raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
+    if not undo or file.outcome == "done":
         hint = see("runs show", file.run_id)
         raise CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])
 
