@@ -91,6 +91,8 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     The code is 12 if the caller is not authorised, 4 if no node answers, 11 without a quorum, and 10 for
     other problems. The code is 0 if there are no findings, or only remarks.
     """
+    if facts.now.is_hidden_by_login:
+        return ExitCode.NO_QUORUM
     if not facts.now.statuses:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}
         return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE

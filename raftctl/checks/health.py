@@ -66,6 +66,9 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     """Return the checks and the worst of their results. `besides` are further checks that do not come
     from a node's status.
     """
+    if observed.is_hidden_by_login:
+        measured = "the login timed out, and a login needs a leader"
+        return Health(Condition.NO_QUORUM, (Check("reachable", Condition.NO_QUORUM, measured, is_unknown=True),))
     if not observed.statuses:
         silent = listed(node.management for node in observed.nodes)
         why = "access denied by" if all(node.is_denied for node in observed.nodes) else "no answer from"

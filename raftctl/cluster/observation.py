@@ -324,6 +324,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return f"has kept an entry waiting for {human_ms(leader.waiting_ms.get(node_id))}"
 
     @property
+    def is_hidden_by_login(self) -> bool:
+        """Whether no status is known although a member of etcd runs, because a login needs a leader."""
+        codes = {node.error.code for node in self.nodes if node.error is not None}
+        return self.is_etcd and not self.statuses and "no_leader" in codes
+
+    @property
     def has_stalled_leader(self) -> bool:
         """Whether the leader answers no write, however many voters are up."""
         return self.leader is not None and bool(self.stall(self.leader.node_id))

@@ -149,9 +149,9 @@ def health(
         waited_s = session.timeout_s
         late = f"the cluster did not become healthy within {waited_s:g} s"
         session.output.note(late if waited_s else "the cluster is not healthy (polled once: --timeout 0)")
-    errors = [node.error for node in observed.nodes if node.error is not None]
-    if not observed.statuses and any(error.code in {"unauthorized", "forbidden"} for error in errors):
-        raise CtlError(errors[0].code, errors[0].detail, hint=CREDENTIALS_HINT)
+    denials = [node.error for node in observed.nodes if node.error and node.error.code in {"unauthorized", "forbidden"}]
+    if denials and not observed.statuses:
+        raise CtlError(denials[0].code, denials[0].detail, hint=denials[0].hint if observed.is_etcd else CREDENTIALS_HINT)
 
 
 def _show_all(session: Session, *, is_alone: bool) -> None:

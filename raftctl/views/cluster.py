@@ -199,6 +199,8 @@ def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Ce
 
 def no_status_headline(observed: Observation) -> str:
     """Return the headline if there is no status."""
+    if observed.is_hidden_by_login:
+        return "A member runs, but no login finishes: the quorum may be lost."
     return "Every node that answers denies access." if any(node.is_denied for node in observed.nodes) else "No node answers."
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from unittest import mock
 
 import pytest
 import tomlkit
@@ -16,11 +17,13 @@ from raftctl.client.etcd.protobuf import decode, encode, texts
 from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.etcd_user import masked_in_toml
-from raftctl.config.settings import Flags, Settings
+from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from raftctl.runbook.drivers.command import environment_for
+from raftctl.runbook.etcd.restore import EtcdRestore
+from raftctl.session import Session
 
 grpc = pytest.importorskip("grpc")
 STATUS = "Maintenance/Status"
@@ -102,6 +105,28 @@ def test_a_failed_login_is_repeated_only_for_a_call_that_needs_it(serve, channel
     member.login_error = ""
     member.denial = "permission denied"
     assert channels.read(member.url, STATUS, within_s=LIMIT_S) == b"reply"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["status", "health", "doctor"])
+@pytest.mark.parametrize(("login_error", "code"), [("request timed out", 11), ("authentication failed", 12)])
+def test_a_lost_quorum_is_told_from_a_wrong_password(raftctl, serve, command, login_error, code):
+    result = raftctl(f"{command} {serve(login_error).options} --user root:plum", code=code)
+    assert ("quorum" in result.out + result.err) == (code == 11)
+    assert "--token-file" not in result.out + result.err
+
+
+def test_a_restore_is_not_rolled_back_while_a_login_hides_what_a_member_serves(raftctl, serve, monkeypatch):
+    url = serve("request timed out").url
+    restore = EtcdRestore(mock.Mock(members={1: mock.Mock(client_urls=(url,), peer_urls=(url,))}))
+    restore.state = mock.Mock(serves=False)
+    for name in ("_successor", "_note_serving"):
+        monkeypatch.setattr(restore, name, lambda *_: None)
+    with closing(Session(Flags(engine=Engine.ETCD, endpoint=[url], user="root:plum", request_timeout="1m"))) as session:
+        run = mock.Mock(session=session, poll=lambda *_, **__: lambda: False)
+        with pytest.raises(CtlError) as failed:
+            restore.why_no_undo(run)
+    assert failed.value.code == "no_leader"
 
 
 def test_a_login_gets_the_request_timeout(raftctl, serve):
