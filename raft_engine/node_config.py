@@ -20,11 +20,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raft_engine.common.hosts import host_named
+from raft_engine.common.hosts import host_named, is_domain
 from raft_engine.common.paths import expand
 from raft_engine.common.quantities import unquoted
 from raft_engine.common.text import UnreadableTextError, parse_toml, read_text
-from raft_engine.common.tls import default_domain, is_domain, with_https
+from raft_engine.common.tls import default_domain, with_https
 from raft_engine.config import Config, config_from_mapping, nearest
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import (

@@ -59,6 +59,8 @@ def run(options: argparse.Namespace) -> int:
         report = install(request)
     except InstallError as error:
         return _refuse(options, str(error))
+    if "tokens" in files:
+        report.problems += _undecided(report.clients, files["tokens"])
     if options.output == "json":
         fields = {name: getattr(report, name) for name in ("changes", "kept", "problems", "version", "needs_restart")}
         print(json.dumps({"changed": bool(report.changes), "dry_run": options.dry_run, **fields}))
@@ -69,6 +71,17 @@ def run(options: argparse.Namespace) -> int:
     for problem in report.problems:
         say(f"error: {problem}")
     return SETTINGS if report.problems else DONE
+
+
+def _undecided(installed: list[str], sent: str) -> list[str]:
+    """Return a sentence for each client that stays on the machine, although the directory's tokens file lacks it."""
+    from raft_engine.common.installer.clients import REVOKED, label_of, unknown_to
+
+    return [
+        f"{label_of(one)} stays valid, although the directory's tokens file lacks it; to keep it, copy its line from "
+        f"this machine's tokens file; to revoke it, add the line `{REVOKED}{one.id}`"
+        for one in unknown_to(sent, "\n".join(installed))
+    ]
 
 
 def _refuse(options: argparse.Namespace, why: str) -> int:

@@ -2,8 +2,19 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
+from typing import Final
 from urllib.parse import urlsplit
+
+_LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
+_NAME_CHARACTERS_MAX: Final = 220
+"""A DNS name has at most 253 characters, and `node-ID.` comes before the domain."""
+
+
+def is_domain(text: str) -> bool:
+    """Return whether `text` can be the domain of nodes."""
+    return len(text) <= _NAME_CHARACTERS_MAX and all(_LABEL.fullmatch(label) for label in text.lower().split("."))
 
 
 def host_named(text: str) -> str:

@@ -20,6 +20,7 @@ import msgspec
 
 from raft_engine.common.certificate_path import CertificatePath, path_in_use
 from raft_engine.common.certificates import Certificate, has_signed, read_certificates, utc
+from raft_engine.common.hosts import is_domain
 from raft_engine.common.pem import is_regular, why_no_certificate, why_no_key
 from raft_engine.common.text import UnreadableTextError
 
@@ -31,9 +32,6 @@ _OF_ANOTHER_KEY: Final = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", 
 """OpenSSL's errors for a key that does not belong to the certificate. The last one means a key of
 another kind, such as EC instead of RSA.
 """
-_LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
-_NAME_CHARACTERS_MAX: Final = 220
-"""A DNS name has at most 253 characters, and `node-ID.` comes before the domain."""
 
 
 class TlsFileError(UnreadableTextError):
@@ -82,11 +80,6 @@ def default_domain(cluster: str) -> str:
     name.
     """
     return cluster.lower() if is_domain(cluster) else ""
-
-
-def is_domain(text: str) -> bool:
-    """Return whether `text` can be the domain of nodes."""
-    return len(text) <= _NAME_CHARACTERS_MAX and all(_LABEL.fullmatch(label) for label in text.lower().split("."))
 
 
 def with_https(url: str) -> str:

@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raft_engine.common.tls import is_domain
+from raft_engine.common.hosts import is_domain
 
 ROLES: Final = ("monitor", "read", "write", "operate", "admin")
 """Each role includes the permissions of the roles before it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final
 
+from raft_engine.common.installer.clients import ID
 from raftctl.advice import HOST, NAME, Advice, Command
 from raftctl.command_table import instead_on_etcd
 from raftctl.commands.credential_steps import folder_at, other_context
@@ -14,7 +15,7 @@ from raftctl.config.settings import Engine, Settings
 from raftctl.credentials.folder_choice import choose_folder
 from raftctl.credentials.machines import machines_in_use
 from raftctl.deadline import timeout_means
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 from raftctl.runbook.apply.planning import ApplyParams
 from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.outcome import reporting
@@ -31,6 +32,8 @@ def apply(
     backups_on: Annotated[str | None, option("--backups-on NODE", "Node for daily backups, or the word none.")] = None,
     repairs_on: Annotated[str | None, option("--repairs-on NODE", "Node for automatic repairs, or the word none.")] = None,
     no_init: Annotated[bool, option("--no-init", "Leave new nodes empty, for a restore.")] = False,
+    keep: Annotated[list[str] | None, option("--keep ID", "Keep a credential that only the machines have.")] = None,
+    revoke: Annotated[list[str] | None, option("--revoke ID", "Revoke a credential that only the machines have.")] = None,
     directory: CertDirOption = None,
 ) -> None:
     """Install or update the nodes on their machines, over ssh.
@@ -42,6 +45,7 @@ def apply(
     with reporting(session):
         if session.settings.engine is Engine.ETCD:
             raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
+        _check_ids(keep or [], revoke or [])
         folder = folder_at(session, directory)
         if not folder.node_ids():
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
@@ -56,7 +60,18 @@ def apply(
             directory=str(folder.path.absolute()),
             package=str(path_of(str(package), "--package", code="usage").absolute()) if package else "",
             timers={name: known[on] if on in known else session.node_id(on) for name, on in typed.items() if on is not None},
+            keep=keep or [],
+            revoke=revoke or [],
             may_init=not no_init,
             timeout_s=session.timeout_s,
         )
     start(session, Apply(params))
+
+
+def _check_ids(keep: list[str], revoke: list[str]) -> None:
+    """Check the ids of credentials. An invalid one is not quoted, because it may be a token."""
+    if not all(map(ID.fullmatch, [*keep, *revoke])):
+        hint = Advice("to see the ids", Command("cluster apply", dry_run=True))
+        raise usage("--keep and --revoke take the id of one credential, which has 8 hex digits", hint)
+    if both := sorted({*keep} & {*revoke}):
+        raise usage(f"both --keep and --revoke name {both[0]}", "leave one of them out")

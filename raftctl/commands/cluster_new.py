@@ -25,7 +25,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from raft_engine.common.tls import is_domain
+from raft_engine.common.hosts import is_domain
 from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates

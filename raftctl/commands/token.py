@@ -21,7 +21,7 @@ from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import typed_option
-from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
+from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens, to_apply
 from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_text
@@ -200,9 +200,12 @@ def revoke(
         owners, wanted = {owner_name(line.name) for line in lines}, set(map(owner_name, names))
         if missing := [name for name in names if owner_name(name) not in owners | {line.id for line in lines}]:
             message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
-            raise CtlError(
-                "not_found_here", message, unchanged=True, hint=Advice("see", folder.command(Command("token list")))
-            )
+            hint = Advice("see", folder.command(Command("token list")))
+            if folder.machines:
+                hint = Advice(
+                    hint, "for credentials that only the machines have, see", to_apply(folder).with_options(dry_run=True)
+                )
+            raise CtlError("not_found_here", message, unchanged=True, hint=hint)
         gone = [line for line in lines if owner_name(line.name) in wanted or line.id in wanted - owners]
         rules = list(_rules_to_revoke(folder, names, gone, [line for line in lines if line not in gone]))
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"

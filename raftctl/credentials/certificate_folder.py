@@ -19,8 +19,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
-from raft_engine.common.installer.credentials import NEW_BELOW, REVOKED
-from raft_engine.common.tls import is_domain, read_credentials
+from raft_engine.common.hosts import is_domain
+from raft_engine.common.installer.clients import NEW_BELOW, REVOKED
+from raft_engine.common.tls import read_credentials
 from raft_engine.common.token_lines import TokenLine, owner_of
 from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.environment import variable

@@ -58,6 +58,9 @@ while not select.select([ready], [], [], 0.1)[0]:
     if node.poll() is not None:
         sys.exit(1)
 """
+_JOURNALCTL = """\
+[ "$1" = --sync ] || tail -n 1 "$RAFT_INSTALL_ROOT/node.log" | python3 -c 'import json; print(json.dumps({"MESSAGE": input()}))'
+"""
 
 
 def write_wheels(directory, *, version=__version__, tag="py3-none-any", first=""):
@@ -135,6 +138,7 @@ class Deployed(Cluster):
             "ssh": SSH.replace("exec sh", f"{_LOGIN}exec sh"),
             "sudo": SUDO,
             "systemctl": _SYSTEMCTL,
+            "journalctl": _JOURNALCTL,
             "python3": f'exec "{sys.executable}" "$@"',
             "useradd": f'echo {os.getuid()} > "$RAFT_INSTALL_ROOT/etc/passwd"',
             "id": 'cat "$RAFT_INSTALL_ROOT/etc/passwd"',

@@ -103,19 +103,71 @@ def test_a_revocation_needs_no_quorum_and_an_older_copy_does_not_undo_it(machine
 def test_an_upgrade_ends_at_a_node_that_does_not_return_and_goes_on_with_a_better_package(machines):
     machines.begin()
     earlier = {node.software for node in machines}
-    write_wheels(machines.directory / "bad", first='[ "$1" != serve ] || exit 1')
+    write_wheels(machines.directory / "bad", first='[ "$1" != serve ] || { echo no module; exit 1; }')
     write_wheels(machines.directory / "it's $good", first=": good")
     with Load(machines, "load/") as load:
-        machines.apply("--package", "bad", code=9)
-        assert sorted((node.answers(), node.software in earlier) for node in machines) == [
-            (False, False),
-            *[(True, True)] * 2,
-        ]
+        assert "no module" in machines.apply("--package", "bad", code=8).error["message"]
+        assert [(node.answers(), node.software in earlier) for node in machines] == [(True, True)] * 3
         machines.apply("--package", "it's $good")
         load.more(2)
-    assert (boots(machines), missing(load, machines[1])) == ([2, 2, 2], [])
+    assert (sorted(boots(machines)), missing(load, machines[1])) == ([2, 2, 3], [])
     assert earlier.isdisjoint(node.software for node in machines)
     assert not any(run["resumable"] for run in machines.raftctl("runs", "list", "-o", "json").data["items"])
+
+
+def test_a_node_that_starts_but_is_not_reached_gets_its_settings_back(machines):
+    machines.begin()
+    before = [node.config.read_text() for node in machines]
+    for file in machines.directory.glob("orders-eu-*/node.toml"):
+        file.write_text(file.read_text().replace(":7101", ":7102"))
+    machines.apply("--timeout", "15s", code=8)
+    machines.healthy()
+    assert ([node.config.read_text() for node in machines], sorted(boots(machines))) == (before, [1, 1, 3])
+
+
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_a_sole_voter_gets_a_setting(machines):
+    machines.begin()
+    with (machines.directory / "orders-eu-1/node.toml").open("a") as file:
+        file.write("[storage]\nsnapshots_to_keep = 2\n")
+    assert machines.apply("--override", "writes-go-on").data["restarted"] == [1]
+    assert machines.apply().data["changed"] is False
+
+
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_diverged_copies_are_reconciled_with_both_revocations_and_the_timer(machines):
+    def create(name):
+        return machines.raftctl("token", "create", "read", name, "-o", "json").data["id"]
+
+    def copy():
+        return {file: file.read_text() for file in machines.directory.glob("*/tokens")}
+
+    def check_out(files):
+        for file, text in files.items():
+            file.write_text(text)
+
+    def valid():
+        files = [*machines.directory.glob("*.token"), machines[1].config.with_name("backup.token")]
+        return {file.stem for file in files if accepts(machines[1], file)}
+
+    machines.describe()
+    ann = create("ann")
+    create("bob")
+    theirs = copy()
+    shop, old = create("shop"), create("old")
+    machines.raftctl("token", "revoke", "ann")
+    machines.apply("--package", "wheels", "--backups-on", "1")
+
+    check_out(theirs)
+    machines.raftctl("token", "revoke", "bob")
+    hint = machines.apply(code=5).error["hint"]
+    assert (f"token revoke {ann}" in hint, "--override" in hint) == (True, False)
+    machines.raftctl("token", "revoke", ann)
+    result = machines.apply(code=10).data
+    assert (result["undecided"].keys(), result["left"], valid()) == ({shop, old}, {}, {"shop", "old", "backup"})
+    machines.apply("--keep", shop, "--revoke", old)
+    assert valid() == {"shop", "backup"}
+    assert machines.apply("--keep", shop, "--revoke", old).data["changed"] is False
 
 
 def test_a_dead_machine_is_replaced_with_three_commands_and_loses_its_timer(machines):

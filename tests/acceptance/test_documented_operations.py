@@ -34,7 +34,7 @@ FOLLOWED = {
     "triggers.md": ["elect", "Forcing an election", "transfer-leader", "heartbeat", "snapshot", "purge-log"],
     "maintenance.md": [
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
-        *("replace-node", "Move a machine", "Upgrade node by node"),
+        *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade node by node"),
     ],
     "rejoin.md": ["rejoin-node", "Retired data", "Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],

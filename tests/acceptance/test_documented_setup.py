@@ -113,6 +113,16 @@ def test_timers_a_renewal_and_an_upgrade(page):
     assert cluster[1].software != earlier
 
 
+def test_a_node_moves_to_a_larger_disk(page):
+    page.deploy()
+    node, settings = page._cluster[3], page._cluster.directory / "orders-3/node.toml"
+    disk = node.directory / "srv"
+    settings.write_text(settings.read_text().replace('"data"', f'"{disk}"'))
+    page.words |= {"/var/lib/raft": str(node.data), "/srv/raft": str(disk)}
+    page.follow("maintenance.md", "Move to a larger disk")
+    assert (disk / "lock").read_text() == node.systemctl("show", "InvocationID")
+
+
 def test_an_ordinary_week(page):
     here = page._cluster.directory
     page.type(commands(sections("cluster.md")[SET_UP])[0].replace("10.0.0.3", "10.0.0.33"))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import importlib
 import itertools
 import json
 import os
@@ -13,109 +12,21 @@ import shutil
 import socket
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from raft_engine.__main__ import main
-from raft_engine.commands.addresses import check_apart
 from raft_engine.common.installer import MODULES
+from raft_engine.common.installer.clients import unknown_to
 from raft_engine.common.installer.settings import merged, parse_settings, with_settings
-from raft_engine.errors import ConfigError
 from raft_engine.node_config import load_node_config
-from raft_engine.storage.identity import Identity, encode_identity
-from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
-from raftctl.credentials.machine_folder import Machine
-from raftctl.credentials.tokens import new_token
-from tests.ports import free_ports
-
-UNITS = Path(__file__).parents[2] / "deploy/systemd"
-SERVICE = "raft-engine.service"
-
-
-def describe(directory, cluster="orders", node=1):
-    folder = CertificateFolder(directory / "certs")
-    with folder.together():
-        folder.make_authority(cluster)
-        folder.issue([wanted_client("admin", role="admin")])
-        return folder, folder.put_machine(cluster, Machine(node, "127.0.0.1", *free_ports(2)), None)
-
-
-def append(path, text):
-    path.write_text(path.read_text() + text)
-
-
-def write_data(directory, node=1):
-    (directory / "log").mkdir(parents=True)
-    (directory / "log/segment").write_text("entries")
-    (directory / "lock").touch()
-    (directory / "identity.json").write_bytes(encode_identity(Identity("orders", node, "1", log_created=True)))
-
-
-class Host:
-    """The machine, with systemd's view of it. `calls` has the verbs that systemd got."""
-
-    def __init__(self, directory, monkeypatch, capsys):
-        self.root, self.calls, self.enabled, self._capsys = directory.resolve() / "machine", [], set(), capsys
-        self.etc, self.data = self.root / "etc/raft", self.root / "var/lib/raft"
-        for name in ("etc", "run/systemd/system"):
-            (self.root / name).mkdir(parents=True)
-        for module in map(importlib.import_module, MODULES):
-            for name, value in vars(module).items():
-                if isinstance(value, Path):
-                    monkeypatch.setattr(module, name, self.root / value.relative_to("/"))
-        self.folder, self.directory = describe(directory)
-        self.use("0.5.0")
-        monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(self.environment))
-        monkeypatch.setattr(subprocess, "run", self._run)
-
-    def use(self, version):
-        self.environment = self.root / f"opt/raft-{version}"
-        shutil.copytree(UNITS, self.environment / "share/raftctl/deploy/systemd")
-        append(self.environment / "share/raftctl/deploy/systemd" / SERVICE, f"# {version}\n")
-        for name in (f"lib/python3/site-packages/raftctl-{version}.dist-info", "bin/raft-engine"):
-            (self.environment / name).mkdir(parents=True)
-
-    def _run(self, words, **_options):
-        output = error = ""
-        match words:
-            case ["id", *_]:
-                output = str(os.getuid())
-            case [_, "check-config", _, path]:
-                try:
-                    config = load_node_config(path)
-                    check_apart(path, config.listen_management, config.listen_raft)
-                except ConfigError as invalid:
-                    error = str(invalid)
-            case ["systemctl", "show", *_, name, unit]:
-                starts = self.calls.count("start")
-                known = {"ActiveState": "active" * bool(starts), "UnitFileState": "enabled" * (unit in self.enabled)}
-                output = known.get(name, str(starts))
-            case ["systemctl", verb, *units]:
-                self.calls.append(verb)
-                self.enabled |= {*units} if verb == "enable" else set()
-        return SimpleNamespace(returncode=int(bool(error)), stdout=output, stderr=error)
-
-    def files(self):
-        return {path: path.is_file() and path.read_bytes() for path in self.root.rglob("*")}
-
-    def install(self, *options, code=0):
-        before = self.files()
-        assert main(["install", str(self.directory), "-o", "json", *options]) == code, self._capsys.readouterr()
-        assert (code != 5 and "--dry-run" not in options) or self.files() == before
-        return json.loads(self._capsys.readouterr().out)
-
-    def add_token(self):
-        self.folder.change_tokens(add=[line := new_token("read", "viewer").line])
-        return line
+from raftctl.credentials.certificate_folder import wanted_client, wanted_node
+from tests.commands.installed_host import SERVICE, UNITS, Host, append, describe, write_data
 
 
 @pytest.fixture
 def host(tmp_path, monkeypatch, capsys):
-    for name in MODULES:
-        importlib.import_module(name)
     return Host(tmp_path, monkeypatch, capsys)
 
 
@@ -147,7 +58,7 @@ def test_a_taken_port_and_a_full_disk_are_refused(host, monkeypatch):
     assert "7 MB" in host.install(code=5)["error"]
 
 
-@pytest.mark.parametrize("kind", ["token", "certificate", "refusal"])
+@pytest.mark.parametrize("kind", ["token", "certificate", "authority", "refusal"])
 def test_an_older_copy_needs_an_override(host, tmp_path, kind):
     line = host.add_token()
     host.install()
@@ -156,6 +67,8 @@ def test_an_older_copy_needs_an_override(host, tmp_path, kind):
         host.folder.change_tokens(revoke=[line])
     elif kind == "certificate":
         host.folder.issue([wanted_node(1, [])], renew=True)
+    elif kind == "authority":
+        host.folder.make_authority(None, renew=True)
     else:
         file = host.directory / "node.toml"
         file.write_text(file.read_text().replace("[tls]", f'[tls]\nrefuse = ["sha256:{"0" * 64}"]'))
@@ -195,6 +108,49 @@ def test_a_revocation_outlives_its_comment(host):
     host.install()
     append(file, f"{line}\n")
     assert line.id in host.install(code=5)["error"]
+
+
+def test_a_missing_line_stays_until_its_revocation_is_recorded(host):
+    file = host.directory / "tokens"
+    older, line = file.read_text(), host.add_token()
+    host.install()
+    file.write_text(older)
+    for _ in range(2):
+        (problem,) = host.install(code=3)["problems"]
+        assert (line.digest.hex() in problem, str(line) in (host.etc / "tokens").read_text()) == (False, True)
+    append(file, problem.split("`")[1])
+    host.install()
+    assert str(line) not in (host.etc / "tokens").read_text()
+
+
+@pytest.mark.parametrize(
+    ("sent", "stays"),
+    [
+        ("", True),
+        ("admin bob cert:client-ann.orders", True),
+        ("read bob cert:client-bob.orders", False),
+        ("# admin bob cert:client-bob.orders", False),
+        ("# revoked: admin bob cert:client-bob.orders", False),
+        ("admin bob cert:5f3a9c1e.client-bob.orders", False),
+    ],
+)
+def test_a_line_goes_only_if_the_sent_file_shows_that_it_had_the_line(sent, stays):
+    assert bool(unknown_to(sent, "admin bob cert:client-bob.orders")) == stays
+
+
+def test_a_merged_file_with_a_line_and_its_revocation_is_refused(host):
+    line = host.add_token()
+    host.install()
+    append(host.directory / "tokens", f"# revoked: {line.id}\n")
+    assert line.id in host.install(code=5)["error"]
+
+
+def test_an_earlier_authority_may_be_dropped(host):
+    host.folder.make_authority(None, renew=True)
+    host.folder.issue([wanted_node(1, []), wanted_client("admin")], renew=True)
+    host.install()
+    host.folder.drop_earlier_authorities()
+    assert "remove certificate" in str(host.install()["changes"])
 
 
 def test_a_line_may_be_appended_by_hand(host):

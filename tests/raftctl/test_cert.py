@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raft_engine.common.installer.credentials import NEW_BELOW
+from raft_engine.common.installer.clients import NEW_BELOW
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import checked_domain, wanted_client
 from raftctl.errors import CtlError

@@ -7,7 +7,19 @@ therefore import only the standard library and each other, in the form `from MOD
 
 from typing import Final
 
-_SHARED: Final = ("raft_engine.common.durable", "raft_engine.common.service_layout")
-_OWN: Final = ("machine", "software", "settings", "credentials", "data", "timers", "install")
-MODULES: Final = (*_SHARED, *(f"{__name__}.{name}" for name in _OWN))
+_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines")
+_OWN: Final = (
+    "machine",
+    "software",
+    "settings",
+    "record",
+    "service",
+    "clients",
+    "credentials",
+    "data",
+    "timers",
+    "rollback",
+    "install",
+)
+MODULES: Final = (*(f"raft_engine.common.{name}" for name in _SHARED), *(f"{__name__}.{name}" for name in _OWN))
 """The modules to send. Each imports only those before it."""

@@ -12,17 +12,15 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+import ssl
 from collections.abc import Collection
-from typing import Final
+from contextlib import suppress
+from pathlib import Path
 
+from raft_engine.common.installer.clients import ID, NEW_BELOW, REVOKED, clients_in, revoked_in, unknown_to, with_clients
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, text_of
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.service_layout import SERVICE_USER
-
-REVOKED: Final = "# revoked: "
-"""The prefix of the line of a revoked certificate, or of the id of a revoked token. Nodes skip it as a comment."""
-NEW_BELOW: Final = "# Add new credentials below this line."
-"""The comment in a tokens file that ends the lines from before version 0.5."""
 
 
 def file_names(node: int) -> dict[str, str]:
@@ -31,7 +29,7 @@ def file_names(node: int) -> dict[str, str]:
 
 
 def intended(request: Request, settings: Settings) -> dict[str, str]:
-    """Return the text that the file of each such setting will have."""
+    """Return the text that was sent for each such setting, or else that of its file."""
     names = {setting: name for setting, name in file_names(request.node).items() if setting in settings}
     return {setting: request.files.get(name, text_of(ETC / str(settings[setting]))) for setting, name in names.items()}
 
@@ -39,46 +37,93 @@ def intended(request: Request, settings: Settings) -> dict[str, str]:
 def credentials_in(text: str, prefix: str = "") -> set[str]:
     """Return a name for each certificate or client in a file. With `prefix`, only lines that begin with it count."""
     clients = re.findall(rf"^[ \t]*{prefix}(\w+)\s+(\S+)\s+(?:sha256:(\w{{8}})|cert:(\S+))", text, re.MULTILINE)
-    bodies = re.findall(r"-BEGINCERTIFICATE-+((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2,3}==?)?)-", "".join(text.split()))
     return {
         *(f"{role} credential {digest or host} of {owner}".lower() for role, owner, digest, host in clients),
-        *(f"certificate sha256:{hashlib.sha256(base64.b64decode(body + '=')).hexdigest()[:16]}" for body in bodies),
+        *_certificates_in(text),
     }
 
 
-def _revoked_in(text: str) -> set[str]:
-    """Return the names of the certificates, and the ids of the tokens, that a tokens file records as revoked."""
-    return {*credentials_in(text, REVOKED), *re.findall(rf"^{REVOKED}([0-9a-f]{{8}})\b", text, re.MULTILINE)}
+def _certificates_in(text: str) -> dict[str, bytes]:
+    """Return the certificates of a file by their names, in the file's order."""
+    bodies = re.findall(r"-BEGINCERTIFICATE-+((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2,3}==?)?)-", "".join(text.split()))
+    encoded = [base64.b64decode(body + "=") for body in bodies]
+    return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in encoded}
+
+
+def _revocations_in(text: str) -> set[str]:
+    """Return the ids of all that a tokens file records as revoked, and also the names of such certificates."""
+    return credentials_in(text, REVOKED) | revoked_in(text)
 
 
 def put_credentials(
-    request: Request, settings: Settings, seen: Collection[str], changes: Changes
+    request: Request, in_use: Settings, seen: Collection[str], changes: Changes
 ) -> tuple[list[str], list[str]]:
-    """Add the changes of the files that the settings name.
+    """Add the changes of the files that the intended settings name. `in_use` has the machine's present settings.
 
     Returns:
         The credentials that the machine has ever had, before and after these changes.
     """
     report, before, added = changes.report, set(seen), set[str]()
-    for setting, text in intended(request, settings).items():
-        path = ETC / str(settings[setting])
-        present = text_of(path)
+    for setting, sent in intended(request, report.settings).items():
+        path = ETC / str(report.settings[setting])
+        present = text_of(ETC / str(in_use.get(setting, path)))
+        text = with_clients(sent, unknown_to(sent, present)) if setting == "security.tokens" else sent
         old, new = credentials_in(present), credentials_in(text)
         if setting == "tls.ca" and old and not old & new:
             raise InstallError(
                 f"{path} has another CA, so these files are outdated, or are for another cluster of the same name; "
                 "if the machine has only missed a change of the CA, delete that file"
             )
-        # The service can edit its settings, and must not make root replace a file of its choice.
-        is_outside = not path.parent.resolve().is_relative_to(ETC.resolve())
-        if present != text and is_outside and not (path.exists() and SERVICE_USER in {path.owner(), path.group()}):
+        if text_of(path) != text and not _may_replace(path):
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
-        before |= old | _revoked_in(present)
-        added |= _revoked_in(text) | new
-        if old:  # a lost file has revoked nothing
-            early = credentials_in(text.partition(NEW_BELOW)[0]) if setting == "security.tokens" else set()
-            report.revoked += sorted(one for one in new - old if one in early or before & {one, *one.split()})
+        before |= old | _revocations_in(present)
+        added |= _revocations_in(text) | new
+        returning = (new - old) & before if old else set()  # a lost file has revoked nothing
+        if setting == "security.tokens":
+            revocations = {*filter(ID.fullmatch, before)} - {one.id for one in clients_in(present)}
+            report.revocations = sorted(revocations)
+            report.clients = [*map(str, clients_in(text))]
+            returning |= _revoked_clients(text, present, revocations)
+        if setting == "tls.ca" and old - new and (latest := _latest_authority(present)) not in new:
+            returning.add(f"list of CAs without the newer {latest}")
+        report.revoked += sorted(returning)
         detail = [*(f"add {one}" for one in sorted(new - old)), *(f"remove {one}" for one in sorted(old - new))]
         report.changes_credentials |= changes.put(path, text, ", ".join(detail))
     return sorted(before), sorted(before | added)
+
+
+def _may_replace(path: Path) -> bool:
+    """The service can edit its settings, and must not make root replace a file of its choice."""
+    if path.parent.resolve().is_relative_to(ETC.resolve()):
+        return True
+    return path.exists() and SERVICE_USER in {path.owner(), path.group()}
+
+
+def _revoked_clients(text: str, present: str, revocations: set[str]) -> set[str]:
+    """Return the names of the clients that a new tokens file admits, although they were or may have been revoked.
+
+    A merge of two copies can leave both a client's line and its revocation in the file.
+    """
+    ids = revocations | (revoked_in(text) - revoked_in(present))
+    names = credentials_in("\n".join(str(one) for one in clients_in(text) if one.id in ids))
+    if old := credentials_in(present):
+        names |= credentials_in(text.partition(NEW_BELOW)[0]) - old
+    return names
+
+
+def _latest_authority(text: str) -> str:
+    """Return the name of the youngest CA in a file. Only a copy that has this CA can have dropped the others.
+
+    Of two CAs of the same age, the first one counts, because raftctl lists a new CA first.
+    """
+    authorities = _certificates_in(text)
+
+    def issued_at(name: str) -> int:
+        with suppress(ssl.SSLError, IndexError):
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.load_verify_locations(cadata=authorities[name])
+            return ssl.cert_time_to_seconds(str(context.get_ca_certs()[0]["notBefore"]))
+        return 0
+
+    return max(authorities, key=issued_at)

@@ -1,10 +1,11 @@
-"""Creates a service's data directory, and moves the data of a node that ran in the foreground into it."""
+"""Gives a service its data directory, and never points a node that has data at a directory without that data."""
 
 from __future__ import annotations
 
 import fcntl
 import json
 import os
+import shlex
 import shutil
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -12,10 +13,12 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
+from raft_engine.common.installer.settings import Settings
 from raft_engine.common.installer.software import require_space
 from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
 
 _STATE: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
+_DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"
 _INCOMING: Final = ".incoming"
 _SPACE_BYTES: Final = 200_000_000
 """The size to which the log of a small node grows."""
@@ -39,12 +42,95 @@ def _has_data(request: Request, directory: Path) -> bool:
     return any(directory.glob("log/*"))
 
 
-def put_data(request: Request, data_dir: str, changes: Changes, cleanup: ExitStack, *, is_new: bool) -> None:
-    """Add the changes that give the service its directory. `cleanup` holds the lock of data that will be moved."""
-    path, name = ETC / data_dir, f"{request.cluster.lower()}-{request.node}"
-    target = path.resolve()
-    if path.parent == ETC and not os.path.lexists(path):
-        target = _STATE
+def boot_count_in(directory: Path) -> int:
+    """Return how often a node has opened a directory, or 0 if that is unknown."""
+    with suppress(ValueError, LookupError, TypeError):
+        return int(json.loads(text_of(directory / "identity.json"))["identity"]["boot_count"])
+    return 0
+
+
+def directory_of(settings: Settings) -> Path:
+    """Return where `data_dir` leads, once the installation has made its link."""
+    path = ETC / str(settings.get("data_dir"))
+    return _STATE if _needs_link(path) else path.resolve()
+
+
+def _needs_link(path: Path) -> bool:
+    return path.parent == ETC and not os.path.lexists(path)
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    return one == other or (one.exists() and other.exists() and one.samefile(other))
+
+
+def is_copy(directory: Path, *, of: Path) -> bool:
+    """Return whether a directory has just a stopped node's data. The identity changes with each start and clean stop."""
+
+    def sizes(root: Path) -> set[tuple[Path, int]]:
+        files = [file for pattern in ("hard_state", "log/*", "snapshots/*", "sm/**/*") for file in root.glob(pattern)]
+        return {(file.relative_to(root), file.stat().st_size) for file in files if file.is_file()}
+
+    if _is_same(directory, of):
+        return True
+    return text_of(directory / "identity.json") == text_of(of / "identity.json") and sizes(of) == sizes(directory)
+
+
+def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> None:
+    """Refuse another data directory, unless it has the node's latest data or the node has none."""
+    if _is_same(old, new):
+        return
+    _check_own(request, new)
+    if _has_data(request, old) and (is_running or not is_copy(new, of=old)):
+        copy = shlex.join(["sudo", "cp", "-aT", str(old), str(new)])
+        clear = f"move the files in {new} away, " if (new / "lock").exists() else ""
+        raise InstallError(
+            f"data_dir leads to {new}, but the node's latest data is in {old}; correct data_dir, or move one node at a "
+            f"time: stop its service, {clear}run `{copy}`, and repeat this command"
+        )
+
+
+def _check_own(request: Request, target: Path) -> None:
+    """Refuse a directory whose files must not be given to the service."""
+    if _has_data(request, target) or (target / "lock").exists():
+        return
+    if {one.name for one in target.glob("*")} - {"lost+found"}:
+        raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
+
+
+def why_astray(request: Request, target: Path) -> str:
+    """Return a sentence if the node's data is still in the default directory, and is not in `target`."""
+    with suppress(InstallError):  # the data of another node is not missed
+        if not _has_data(request, target) and _has_data(request, _STATE):
+            return (
+                f"data_dir leads to {target}, but the node's data is in {_STATE}; "
+                f"correct data_dir, mount its volume, or empty {_STATE} to give that data up"
+            )
+    return ""
+
+
+def put_access(target: Path, changes: Changes) -> None:
+    """Add the changes after which the service may write to this directory, and no longer depends on an earlier one."""
+    changes.add(
+        f"prepare {target} for the user {SERVICE_USER}",
+        partial(target.mkdir, parents=True, exist_ok=True),
+        partial(target.chmod, 0o700),
+        partial(run, "chown", "-R", f"{SERVICE_USER}:", target),
+    )
+    if not target.is_relative_to(_STATE.resolve()):
+        quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
+        changes.put(_DROP_IN, f"[Service]\nReadWritePaths={quoted}\n")
+    elif _DROP_IN.exists():
+        changes.put(_DROP_IN, "[Service]\n")
+
+
+def put_data(request: Request, settings: Settings, changes: Changes, cleanup: ExitStack, *, is_new: bool) -> None:
+    """Add the changes that give the service its directory, and move the data of a node that ran in the foreground.
+
+    `cleanup` holds the lock of data that will be moved.
+    """
+    path, name = ETC / settings["data_dir"], f"{request.cluster.lower()}-{request.node}"
+    target = directory_of(settings)
+    if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
     home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
     source = Path(request.directory or home / name, "data").resolve()
@@ -67,17 +153,9 @@ def put_data(request: Request, data_dir: str, changes: Changes, cleanup: ExitSta
     if found or (target / _INCOMING).exists():
         changes.report.has_data = True
         changes.add(f"move the data from {source} to {target}", partial(_move, found, target))
-    elif not is_used and not (target / "lock").exists() and {one.name for one in target.glob("*")} - {"lost+found"}:
-        raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
-    changes.add(
-        f"prepare {target} for the user {SERVICE_USER}",
-        partial(target.mkdir, parents=True, exist_ok=True),
-        partial(target.chmod, 0o700),
-        partial(run, "chown", "-R", f"{SERVICE_USER}:", target),
-    )
-    if not target.is_relative_to(_STATE.resolve()):
-        quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
-        changes.put(UNITS / f"{SERVICE_UNIT}.d/data.conf", f"[Service]\nReadWritePaths={quoted}\n")
+    else:
+        _check_own(request, target)
+    put_access(target, changes)
 
 
 def _move(source: Path | None, target: Path) -> None:

@@ -34,10 +34,14 @@ class Request:
         wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
         timers: Whether to enable or disable a timer. A timer that is absent stays as it is.
         endpoints: The URLs for the timers' contexts.
-        switches: Whether a running node uses the environment from its next start.
+        switches: Whether a running node uses the environment and all settings from its next start. Otherwise it
+            gets only what needs no restart.
         starts: Whether to start a stopped service. A new service is always started.
         is_member: False if the cluster is known to lack this node. It is then started only if it has no data.
         allows_revoked: Whether credentials may return after they were removed.
+        keeps_previous: Whether to remember the node's software and settings, until it is back with the new ones.
+        is_up: Whether the node takes part in its cluster. If it was started since the last change, it is back.
+        rolls_back: Whether to put back what is remembered, instead of installing anything.
     """
 
     cluster: str
@@ -52,17 +56,24 @@ class Request:
     starts: bool = False
     is_member: bool = True
     allows_revoked: bool = False
+    keeps_previous: bool = False
+    is_up: bool = False
+    rolls_back: bool = False
     dry_run: bool = False
 
 
 @dataclass(kw_only=True)
 class Report:
-    """What an installation has changed or would change. It contains no secret.
+    """What an installation has changed or would change. Only `clients` and `timers` must not be printed.
 
     Attributes:
+        at_restart: The changes that wait for the node's restart.
         kept: The edits on the machine that stay in place of what was sent.
         problems: What could not be installed, although the rest was.
         revoked: The credentials that would return after they were removed.
+        revocations: The ids of all clients whose revocation the machine had recorded before.
+        clients: The lines of the intended tokens file, with those that stay although they were not sent.
+        failure: The error that the node has logged since the change that is rolled back.
         version: The version of the intended software.
         settings: The intended settings, by their full names.
         timers: The hash of the token of each enabled timer.
@@ -70,9 +81,13 @@ class Report:
     """
 
     changes: list[str] = field(default_factory=list)
+    at_restart: list[str] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     revoked: list[str] = field(default_factory=list)
+    revocations: list[str] = field(default_factory=list)
+    clients: list[str] = field(default_factory=list, repr=False)
+    failure: str = ""
     version: str = ""
     settings: dict[str, Any] = field(default_factory=dict)
     timers: dict[str, str] = field(default_factory=dict)
@@ -98,6 +113,10 @@ class Changes:
         if differs := text_of(path) != text:
             self.add(f"write {path}" + f" ({detail})" * bool(detail), partial(write, path, text))
         return differs
+
+    def make(self) -> None:
+        for action in self.actions:
+            action()
 
 
 def text_of(path: Path) -> str:

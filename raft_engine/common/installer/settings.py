@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import tempfile
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import reduce
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.common.installer.machine import ETC, ROOT, InstallError, run
+from raft_engine.common.installer.machine import ETC, ROOT, InstallError, run, text_of
 
 Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""
@@ -30,6 +30,14 @@ def parse_settings(text: str) -> Settings:
     return _flat(tomllib.loads(text), "")
 
 
+def present_settings() -> Settings:
+    """Return the settings on this machine. There are none if the file is missing, or is not TOML."""
+    try:
+        return parse_settings(text_of(SETTINGS_FILE))
+    except ValueError:
+        return {}
+
+
 def _flat(table: Mapping[str, Any], prefix: str) -> Settings:
     found: Settings = {}
     for key, value in table.items():
@@ -39,6 +47,15 @@ def _flat(table: Mapping[str, Any], prefix: str) -> Settings:
 
 def differing(one: Settings, other: Settings) -> list[str]:
     return [name for name in one | other if one.get(name) != other.get(name)]
+
+
+def overlaid(settings: Settings, values: Settings) -> Settings:
+    """Return the settings with other values. None removes a setting."""
+    return {name: value for name, value in (settings | values).items() if value is not None}
+
+
+def described(settings: Settings, names: Iterable[str]) -> str:
+    return ", ".join(f"{name} = {settings.get(name, 'the default')}" for name in names)
 
 
 def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
@@ -51,7 +68,7 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     refused_here, refused_by_sender = edits.get("tls.refuse") or [], sent.get("tls.refuse")
     if "tls.refuse" in edits and isinstance(refused_here, list) and isinstance(refused_by_sender, list):
         edits["tls.refuse"] = list(dict.fromkeys(refused_here + refused_by_sender))
-    return {name: value for name, value in (sent | edits).items() if value is not None}
+    return overlaid(sent, edits)
 
 
 def with_settings(text: str, settings: Settings) -> str:

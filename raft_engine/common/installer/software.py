@@ -98,15 +98,19 @@ def require_space(path: Path, needed: int) -> None:
         raise InstallError(f"{path} has {free // 10**6} MB free, but needs {needed // 10**6} MB; free some space there")
 
 
-def switch(wanted: Path, built: Path, changes: Changes) -> None:
-    """Add the changes after which the service starts from this environment. The link that decides comes last."""
+def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = False) -> None:
+    """Add the changes after which the service starts from this environment. The link that decides comes last.
+
+    With `all_links`, the other links are corrected even if that one is right, as after a switch that was killed.
+    """
     known = [built, *OPT.glob("raft*"), current_environment() or built]
     for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
         if text_of(UNITS / unit.name) in {"", *(text_of(place / _SHIPPED_UNITS / unit.name) for place in known)}:
             changes.put(UNITS / unit.name, text_of(unit))
         else:
             changes.report.kept.append(f"{UNITS / unit.name} differs from {wanted / _SHIPPED_UNITS / unit.name}")
-    if current_environment() != wanted.resolve():
-        links = {OPT / "raft": wanted.resolve()} if (OPT / "raft").is_symlink() or not (OPT / "raft").exists() else {}
-        links |= {_BIN / name: wanted.resolve() / "bin" / name for name in ("raftctl", "raft-engine")}
+    links = {OPT / "raft": wanted.resolve()} if (OPT / "raft").is_symlink() or not (OPT / "raft").exists() else {}
+    links |= {_BIN / name: wanted.resolve() / "bin" / name for name in ("raftctl", "raft-engine")}
+    is_half_done = all_links and any(path.is_symlink() and path.resolve() != to.resolve() for path, to in links.items())
+    if is_half_done or current_environment() != wanted.resolve():
         changes.add(f"link {_BIN} to version {changes.report.version}", *(partial(link, *pair) for pair in links.items()))

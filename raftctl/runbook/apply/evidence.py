@@ -10,6 +10,7 @@ from raft_engine.common.token_lines import tag_of
 from raftctl.cluster.models import NodeSettings
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.errors import CtlError
+from raftctl.runbook.apply.strays import strays_in
 from raftctl.session import Session
 
 _NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
@@ -30,7 +31,7 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
             return f"cannot be asked: {status.message}"
         if (status.cluster.lower(), status.node_id) != (folder.domain, node):
             return f"is not the node that answers at {url}"
-        settings = client.settings([node], tag_of(folder.tokens()))[node]
+        settings = client.settings([node], tag_of([*folder.tokens(), *strays_in(folder, [report])]))[node]
     if isinstance(settings, CtlError):
         return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
     if alarm := next((alarm for alarm in status.alarms if alarm.code in _NOT_LOADED), None):

@@ -9,11 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 import msgspec
 
+from raft_engine.common.installer.clients import label_of
+from raft_engine.common.installer.credentials import credentials_in
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.installer.timers import TIMERS
+from raft_engine.common.token_lines import TokenLine
 from raftctl.advice import NODE, Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
 from raftctl.checks.member_rules import no_lock
@@ -22,6 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart, restart_order
 from raftctl.runbook.framework import Plan
 from raftctl.session import Session
@@ -29,11 +34,19 @@ from raftctl.text import listed, node_list, printable
 
 
 class ApplyParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of `cluster apply`. `timers` has the node for each timer that was named, or 0 to remove it."""
+    """The parameters of `cluster apply`.
+
+    Attributes:
+        timers: The node for each timer that was named, or 0 to remove it.
+        keep: The ids of credentials that only the machines have, to be added to the directory.
+        revoke: The ids of such credentials that are to be revoked.
+    """
 
     directory: str
     package: str = ""
     timers: dict[str, int] = {}
+    keep: list[str] = []
+    revoke: list[str] = []
     may_init: bool = True
     timeout_s: float
 
@@ -47,6 +60,9 @@ class ApplyState(RestartState, kw_only=True):
         digest: The digest of the files and the package that the plan was made for.
         starts: The nodes whose service is started.
         new_tokens: The timers whose token is replaced or removed.
+        kept: The ids of the strays that are added to the directory. See `strays.py`.
+        revoked: The ids of the strays that are revoked.
+        undecided: The label of each stray that the run has left on a machine, by its id.
         changes: The planned changes of each machine.
         left: Why a node is not as intended.
     """
@@ -57,13 +73,20 @@ class ApplyState(RestartState, kw_only=True):
     digest: str = ""
     starts: list[int] = msgspec.field(default=[])
     new_tokens: list[str] = msgspec.field(default=[])
+    kept: list[str] = msgspec.field(default=[])
+    revoked: list[str] = msgspec.field(default=[])
+    undecided: dict[str, str] = msgspec.field(default={})
     forms: bool = False
     changes: dict[int, list[str]] = msgspec.field(default={})
     left: dict[int, str] = msgspec.field(default={})
 
     @property
+    def installs(self) -> bool:
+        return bool(self.changes or self.new_tokens or self.kept or self.revoked)
+
+    @property
     def has_work(self) -> bool:
-        return bool(self.changes or self.new_tokens or self.forms or self.order)
+        return bool(self.installs or self.forms or self.order)
 
     def rolling_restart(self, timeout_s: float) -> RollingRestart:
         """Return the runbook whose rules and steps restart the nodes."""
@@ -83,9 +106,21 @@ class Survey:
     reports: Mapping[int, Report]
     errors: Mapping[int, CtlError]
 
+    @cached_property
+    def strays(self) -> Strays:
+        if not self.reports:  # `machines-ready` says why
+            return Strays([], [], [])
+        params = self.params
+        return decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
+
+    @property
+    def _clients(self) -> list[TokenLine]:
+        return [*self.folder.tokens(), *self.strays.kept]
+
     @property
     def _is_urgent(self) -> bool:
-        return any(one.changes_credentials or one.starts for one in self.reports.values())
+        is_decided = bool(self.strays.kept or self.strays.revoked)
+        return is_decided or any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         reports = self.reports
@@ -95,14 +130,22 @@ class Survey:
             starts=[node for node, one in reports.items() if one.starts],
             forms=self.state.forms and not any(one.has_data for one in reports.values()),
             new_tokens=[name for name in self.params.timers if self._needs_token(name)],
+            kept=[one.id for one in self.strays.kept],
+            revoked=[one.id for one in self.strays.revoked],
             changes={node: one.changes for node, one in reports.items() if one.changes},
             left={node: error.message for node, error in self.errors.items()},
         )
         findings = [self._machines_ready(observed, forms=state.forms), self._stays_revoked()]
-        steps: list[Hint] = [self._token_sentence(name) for name in state.new_tokens]
+        findings += self._credentials_known()
+        steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
+        steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
+        steps += [self._token_sentence(name) for name in state.new_tokens]
         steps += _grouped("on", state.changes)
         steps += [f"form the cluster with {node_list([*self.state.urls])}"] * state.forms
         rules, restarts = self._restarts(session, observed, lock_holder, state)
+        waiting = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
+        steps += _grouped("one at a time, at the restart of", waiting)
+        state.changes |= {node: [*reports[node].changes, *lines] for node, lines in waiting.items()}
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *rules],
@@ -128,7 +171,19 @@ class Survey:
         back = sorted({name for one in self.reports.values() for name in one.revoked})
         measured = printable(f"the {listed(back)} may have been revoked") if back else "none returns"
         hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+        recorded = revocations(self.folder, self.reports.values())
+        if known := [one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*back}]:
+            measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, known))}")
+            revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in known)))
+            hint = Advice("to record that in this copy", revoke, "then repeat the command")
         return finding("stays-revoked", not back, measured, "no removed credential returns", hint=hint, overridable=True)
+
+    def _credentials_known(self) -> list[Finding]:
+        if not (undecided := self.strays.undecided):
+            return []
+        measured = printable(f"only the machines have {listed(map(label_of, undecided))}; that access stays")
+        hint = how_to_decide(self.folder, [one.id for one in undecided])
+        return [finding("credentials-known", False, measured, "--keep ID or --revoke ID", hint=hint).as_warning()]
 
     def _restarts(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
@@ -155,11 +210,11 @@ class Survey:
 
     def _works(self, timer: str, node: int) -> bool:
         """Return whether a node has the timer, with a valid token."""
-        valid = {line.digest.hex() for line in self.folder.tokens()}
+        valid = {line.digest.hex() for line in self._clients}
         return node in self.reports and self.reports[node].timers.get(timer) in valid
 
     def _has_token(self, timer: str) -> bool:
-        return any(line.name == TIMERS[timer].owner for line in self.folder.tokens())
+        return any(line.name == TIMERS[timer].owner for line in self._clients)
 
     def _needs_token(self, timer: str) -> bool:
         return not self._works(timer, node) if (node := self.params.timers[timer]) else self._has_token(timer)

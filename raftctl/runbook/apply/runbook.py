@@ -1,20 +1,22 @@
 """The steps of `cluster apply`: install on all machines at once, form the cluster, restart one node at a time, and check.
 
-Installed files are never taken back: that could bring back a revoked credential, or start an earlier version on
-converted data. The machines show what is left to do, so a repeated command makes a new plan.
+A rollback concerns only the node that has not come back from its restart, and never its credentials. The machines
+show what is left to do, so a repeated command makes a new plan.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.installer.clients import label_of
 from raft_engine.common.installer.machine import Report, Request
+from raft_engine.common.installer.settings import differing
 from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.service_layout import SERVICE
@@ -32,13 +34,15 @@ from raftctl.output.render import Part
 from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
 from raftctl.runbook.apply.evidence import outdated_settings, why_not_applied
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
+from raftctl.runbook.apply.restart import Restart, takes_part
+from raftctl.runbook.apply.strays import how_to_decide, strays_in
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.lock import current_run
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
 from raftctl.runbook.steps.node_outage import wait_until_healthy
 from raftctl.session import Session
-from raftctl.text import node_list
+from raftctl.text import listed, node_list, printable
 
 _LOADED_S: Final = 30.0
 """The time limit for the nodes to load their files."""
@@ -49,14 +53,14 @@ class Apply(Runbook):
 
     name = "cluster-apply"
     state: ApplyState
-    rolled_back = "no further node was restarted; the installed files and versions stay"
+    rolled_back = "no further node was restarted; credentials, [tls] and [security] stay as installed"
 
     def __init__(self, params: ApplyParams) -> None:
         self.params: ApplyParams = params
         self._folder = CertificateFolder(Path(params.directory))
         timers = {f"{name}_on": node or "none" for name, node in params.timers.items()}
         typed = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
-        self.command = self._folder.command(typed.with_options(**timers))
+        self.command = self._folder.command(typed.with_options(**timers, keep=params.keep, revoke=params.revoke))
         self._survey: Survey | None = None
         self._next = NO_ADVICE
 
@@ -81,10 +85,11 @@ class Apply(Runbook):
         return read_package(Path(self.params.package)) if self.params.package else Package("", {})
 
     def _digest(self) -> str:
-        """Return the digest of all that may be sent, except the tokens that the run creates."""
+        """Return the digest of all that may be sent, except the tokens that the run creates or keeps."""
         own = {TIMERS[name].owner for name in self.params.timers}
         files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
-        return digest_of([self._package.environment, files, [one for one in self._folder.tokens() if one.name not in own]])
+        tokens = [one for one in self._folder.tokens() if one.name not in own and one.id not in self.state.kept]
+        return digest_of([self._package.environment, files, tokens])
 
     def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
         return Request(
@@ -97,6 +102,7 @@ class Apply(Runbook):
             timers={name: on == node for name, on in self.params.timers.items() if with_timers},
             starts=with_files and node in self.state.starts,
             is_member=self.state.urls[node] in self.state.endpoints,
+            keeps_previous=True,
         )
 
     # -- the plan ----------------------------------------------------------------------------------
@@ -119,14 +125,19 @@ class Apply(Runbook):
             urls=urls,
             endpoints=[urls[node] for node in members or urls],
             environment=self._package.environment,
-            digest=self._digest(),
             starts=[node for node in urls if node not in held],
             forms=self.params.may_init and not is_known and not ran_here,
         )
+        self.state.digest = self._digest()
         used = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {
-            node: replace(self._request(node, with_files=True, with_timers=True), dry_run=True, allows_revoked=True)
+            node: replace(
+                self._request(node, with_files=True, with_timers=True),
+                dry_run=True,
+                allows_revoked=True,
+                is_up=takes_part(observed, node),
+            )
             for node in urls
         }
         with session.deadline.paused():
@@ -142,13 +153,16 @@ class Apply(Runbook):
         state = self.state
         install = Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install)
         form = Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form)
-        restarts = map(state.rolling_restart(self.params.timeout_s).step_of, state.order)
         return [
-            *[install] * bool(state.changes or state.new_tokens),
+            *[install] * state.installs,
             *[form] * state.forms,
-            *(msgspec.structs.replace(step, do=partial(self._switch_and_restart, step)) for step in restarts),
+            *map(self._restart_of, state.order),
             Step(name="check", title="Check the nodes", do=self._check),
         ]
+
+    def _restart_of(self, node: int) -> Step:
+        plain = self.state.rolling_restart(self.params.timeout_s).step_of(node)
+        return Restart(plain, self._request(node), self._deliver, self.command, self.params.timeout_s).step
 
     def _deliver(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
         run.session.changes.has_changed |= self.state.has_work
@@ -164,7 +178,29 @@ class Apply(Runbook):
         measured = "unchanged" if is_same else "the files or the package have changed"
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
 
+    def _record_decisions(self, run: Run) -> None:
+        """Write the kept and the revoked strays into the directory. Their lines are not in the journal, which others may read."""
+        state, folder = self.state, self._folder
+        if self._survey is not None:
+            reports = self._survey.reports
+        else:
+            reports = self._deliver(
+                run,
+                {
+                    node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True)
+                    for node in state.urls
+                },
+            )
+        with folder.together():
+            strays = strays_in(folder, reports.values())
+            folder.change_tokens(
+                add=[one for one in strays if one.id in state.kept],
+                revoke=[one for one in strays if one.id in state.revoked],
+            )
+
     def _install(self, run: Run) -> str:
+        if self.state.kept or self.state.revoked:
+            self._record_decisions(run)
         folder, nodes = self._folder, self.params.timers
         tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in self.state.new_tokens if nodes[name]}
         if owners := {TIMERS[name].owner for name in self.state.new_tokens}:
@@ -204,23 +240,17 @@ class Apply(Runbook):
         run.session.pin_context(wait_until_healthy(run, self.params.timeout_s))
         return ""
 
-    def _switch_and_restart(self, restart: Step, run: Run) -> str:
-        node = restart.nodes[0]
-        if problems := self._deliver(run, {node: replace(self._request(node), switches=True)})[node].problems:
-            raise CtlError("command_failed", f"node {node}: {problems[0]}", hint=Advice("then", self.command))
-        try:
-            return restart.do(run)
-        except CtlError as error:
-            error.add_hint("once the cause is fixed, to go on", self.command)
-            raise
-
     def _check(self, run: Run) -> str:
         """Start the timers, which need a cluster, and record every node that is not as intended."""
         state, session = self.state, run.session
         if self._survey is not None and not state.has_work:
             reports = self._survey.reports
         else:
-            reports = self._deliver(run, {node: self._request(node, with_timers=True) for node in state.urls})
+            observed = run.client.observe()
+            requests = {
+                node: replace(self._request(node, with_timers=True), is_up=takes_part(observed, node)) for node in state.urls
+            }
+            reports = self._deliver(run, requests)
         if session.settings.context_name and session.settings.context and not session.settings.context.driver:
             change_context(session.settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
         again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
@@ -228,12 +258,18 @@ class Apply(Runbook):
             while (why := why_not_applied(session, self._folder, node, state.urls[node], report)) and again():
                 pass
             waits = "needs a restart, which waits until it is a member of a healthy cluster" * report.needs_restart
-            if reasons := [*filter(None, [*report.problems, why, waits])]:
+            if reasons := [*filter(None, [*report.problems, why, waits, self._why_not_as_planned(node, report)])]:
                 state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
         self._next = self._what_next(run.client.observe(), reports)
-        if state.left:
+        state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
+        if state.left or state.undecided:
             session.exit_code = ExitCode.DEGRADED
         return ""
+
+    def _why_not_as_planned(self, node: int, report: Report) -> str:
+        """Return a sentence if an edit, or a colleague's command, has changed a machine's settings during the run."""
+        names = differing(self._survey.reports[node].settings, report.settings) if self._survey else []
+        return f"{listed(names)} changed on its machine after the plan was made" if names and not report.problems else ""
 
     def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return the commands that make members of the machines, which this runbook never does."""
@@ -267,7 +303,7 @@ class Apply(Runbook):
         state = self.state
         applied = [node for node in state.urls if node not in state.left]
         done = {"changes": state.changes, "formed": state.forms, "restarted": state.order}
-        return {"changed": state.has_work, "applied": applied, "left": state.left, **done}
+        return {"changed": state.has_work, "applied": applied, "left": state.left, "undecided": state.undecided, **done}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         state = "was formed" if data["formed"] else "was updated" if data["changed"] else "was not changed"
@@ -276,4 +312,7 @@ class Apply(Runbook):
         if data["left"]:
             remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
             lines.append(Advice(*remedies, Advice("After a repair or a replacement", self.command)))
+        if undecided := data.get("undecided"):
+            lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
+            lines.append(how_to_decide(self._folder, [*undecided]))
         return [*lines, self._next] if self._next else lines

@@ -113,7 +113,7 @@ class RollingRestart(Runbook):
 
     def _plan_of(self, observed: Observation, state: RestartState, findings: list[Finding], notes: list[str]) -> Plan:
         def sentence(node: int) -> str:
-            first = "transfer leadership, then " if observed.leads(node) else ""
+            first = "transfer leadership, then " if observed.leads(node) and len(observed.membership.voters) > 1 else ""
             return f"{first}{self.verb} node {node} ({self.params.driver(node)}), and wait until it has caught up"
 
         return Plan(
@@ -213,7 +213,8 @@ class RollingRestart(Runbook):
         return f"the {part} of node {node} was restarted, and has caught up"
 
     def _hand_over(self, run: Run, node: int) -> None:
-        hand_over(run, node, self.params.timeout_s)
+        if [*run.client.observe().membership.voters] != [node]:  # a sole voter has no successor
+            hand_over(run, node, self.params.timeout_s)
         wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
         wait_until_healthy(run, self.params.timeout_s)
 

@@ -1,0 +1,72 @@
+"""/etc/raft/installed.json: what a machine remembers of earlier installations, and its other files cannot show.
+
+Without a readable file, the machine is treated as set up by hand. Unknown fields are ignored.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any, Final
+
+from raft_engine.common.installer.machine import ETC, text_of, write
+from raft_engine.common.installer.settings import Settings
+
+RECORD_FILE: Final = ETC / "installed.json"
+
+
+@dataclass(frozen=True)
+class Previous:
+    """What a node had before a change with which it has not come back yet.
+
+    Attributes:
+        settings: The earlier value of each changed setting that needs a restart, or None if it was not set.
+        environment: The path of the earlier software.
+        boot_count: The number of starts in the node's data. It rises when a version opens the data.
+        outdated: The earlier value of `Record.outdated`.
+        changed_at: The machine's time of the latest change. The node's log is read from there.
+    """
+
+    settings: Settings = field(default_factory=dict)
+    environment: str = ""
+    boot_count: int = 0
+    outdated: str = ""
+    changed_at: float = 0.0
+
+
+@dataclass(frozen=True)
+class Record:
+    """The content of the file.
+
+    Attributes:
+        sent: The settings that were installed last. Where node.toml differs from them, it was edited.
+        pending: All settings that were sent last, if some of them wait for the node's restart.
+        credentials: A name for every token and certificate that the machine has had, and the ids of the revoked
+            ones, so that none returns unnoticed.
+        outdated: systemd's id of a start of the service after which its software or settings were changed.
+        is_complete: False from the first change until the node and systemd were told of the last one.
+    """
+
+    sent: Settings = field(default_factory=dict)
+    pending: Settings = field(default_factory=dict)
+    previous: Previous | None = None
+    credentials: list[str] = field(default_factory=list)
+    outdated: str = ""
+    is_complete: bool = False
+
+    def save(self) -> None:
+        write(RECORD_FILE, json.dumps(asdict(self), indent=2))
+
+
+def load_record() -> Record:
+    try:
+        values = _known(json.loads(text_of(RECORD_FILE)), Record)
+        if values.get("previous") is not None:
+            values["previous"] = Previous(**_known(values["previous"], Previous))
+    except (ValueError, TypeError):
+        return Record()
+    return Record(**values)
+
+
+def _known(stored: dict[str, Any], kind: type[Record | Previous]) -> dict[str, Any]:
+    return {one.name: stored[one.name] for one in fields(kind) if one.name in stored}

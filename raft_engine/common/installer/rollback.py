@@ -1,0 +1,115 @@
+"""Gives a node that has not come back its previous settings and software, as far as its data allows that.
+
+Credentials, [tls] and [security] are never put back, because that could admit a client that was locked out.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from raft_engine.common.installer.credentials import intended
+from raft_engine.common.installer.data import boot_count_in, directory_of, is_copy, put_access
+from raft_engine.common.installer.machine import Changes, Report, Request, run, text_of
+from raft_engine.common.installer.record import Previous, Record
+from raft_engine.common.installer.service import Service, last_error, try_to_start
+from raft_engine.common.installer.settings import (
+    SETTINGS_FILE,
+    Settings,
+    described,
+    overlaid,
+    present_settings,
+    why_invalid,
+    with_settings,
+)
+from raft_engine.common.installer.software import current_environment, switch, version_in
+from raft_engine.common.service_layout import SERVICE_UNIT, SERVICE_USER
+
+_RECENT_S: Final = 300.0
+"""How far back the log is read if the node was restarted without a change."""
+
+
+def previous_of(record: Record, present: Settings, names: list[str]) -> Previous:
+    """Return what to remember before the software and these settings change.
+
+    If the node has not come back from an earlier change either, what it had before that change counts.
+    """
+    earlier = record.previous or Previous(
+        environment=str(current_environment() or ""),
+        boot_count=boot_count_in(directory_of(present)),
+        outdated=record.outdated,
+    )
+    return replace(earlier, settings={name: present.get(name) for name in names} | earlier.settings, changed_at=time.time())
+
+
+def roll_back(request: Request, record: Record, service: Service) -> Report:
+    """Carry out the rollback, and start the node. A dry run only finds the node's error.
+
+    A node that still runs as before the change is not stopped. A second call finishes one that was killed.
+    """
+    changes = Changes()
+    report, previous = changes.report, record.previous
+    if request.dry_run:
+        report.failure = last_error(previous.changed_at if previous else time.time() - _RECENT_S, record.outdated)
+        return report
+    if previous is None:
+        record.save()
+        return report
+    is_untouched = service.is_running and service.invocation == record.outdated
+    if not is_untouched:
+        run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
+    values = _put_back(replace(request, files={}), previous, changes)
+    replace(record, is_complete=False).save()
+    changes.make()
+    run("systemctl", "daemon-reload")
+    sent = overlaid(record.sent, values) if record.sent else {}
+    replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated).save()
+    if not is_untouched and not try_to_start():
+        report.problems.append("the node still does not start")
+    return report
+
+
+def _put_back(request: Request, previous: Previous, changes: Changes) -> Settings:
+    """Add the changes, and return the values that are put back. The report's problems say what stays, and why."""
+    report, present = changes.report, present_settings()
+    if not present:
+        report.problems.append(f"nothing was put back, because {SETTINGS_FILE} is not TOML")
+        return {}
+    values = dict(previous.settings)
+    data = directory_of(present)
+    if "data_dir" in values and not is_copy(directory_of(values), of=data):
+        report.problems.append(f"data_dir stays, because only {data} has the node's latest data")
+        del values["data_dir"]
+    settings = overlaid(present, values)
+
+    environment = Path(previous.environment)
+    report.version = version_in(environment)
+    if environment != current_environment() and (why := _why_unfit(request, previous, settings)):
+        report.problems.append(f"the new software stays, because {why}")
+    else:
+        switch(environment, environment, changes, all_links=True)
+    if "data_dir" in values:
+        put_access(directory_of(settings), changes)
+    changes.put(SETTINGS_FILE, with_settings(text_of(SETTINGS_FILE), settings), described(settings, values))
+    return values
+
+
+def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
+    """Return why the previous software cannot run with these settings and the node's data, or ""."""
+    environment, data = Path(previous.environment), directory_of(settings)
+    if not (previous.environment and (environment / "bin/raft-engine").exists()):
+        return "the previous software is gone"
+    version = f"version {version_in(environment)}"
+    if why := why_invalid(settings, intended(request, settings), environment):
+        return f"{version} does not accept the settings ({why})"
+    if boot_count_in(data) == previous.boot_count:
+        return ""
+    inspected = run("sudo", "-u", SERVICE_USER, environment / "bin/raft-engine", "inspect", data, "-o", "json", check=False)
+    try:
+        kinds = {problem["kind"] for problem in json.loads(inspected)["problems"]}
+    except (ValueError, LookupError, TypeError):
+        return f"{version} cannot inspect {data}"
+    return f"{version} cannot read the new format of {data}" if "newer_format" in kinds else ""

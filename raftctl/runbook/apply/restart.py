@@ -1,0 +1,109 @@
+"""The step of `cluster apply` that gives one node its new settings and software, restarts it, and can put both back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from raft_engine.common.installer.machine import Report, Request
+from raftctl.advice import Advice, Command
+from raftctl.checks.findings import Finding
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Run, Step
+from raftctl.runbook.journal import restated
+from raftctl.text import printable
+
+
+def takes_part(observed: Observation, node: int) -> bool:
+    """Return whether a node answers, and leads or follows the leader."""
+    status = observed.status(node)
+    return status is not None and status.leader is not None and observed.leader is not None and observed.is_up(node)
+
+
+@dataclass(frozen=True)
+class Restart:
+    """The change of one node.
+
+    Attributes:
+        plain: The node's step of `rolling-restart`.
+        request: A request for the node's machine that changes nothing.
+        deliver: Runs the installer.
+        command: The command that makes a new plan.
+    """
+
+    plain: Step
+    request: Request
+    deliver: Callable[[Run, Mapping[int, Request]], dict[int, Report]]
+    command: Command | str
+    timeout_s: float
+
+    @property
+    def step(self) -> Step:
+        return msgspec.structs.replace(self.plain, do=self._do, undo=self._undo, undo_rules=self._may_stop)
+
+    @property
+    def _node(self) -> int:
+        return self.request.node
+
+    def _send(self, run: Run, request: Request) -> Report:
+        return self.deliver(run, {self._node: request})[self._node]
+
+    def _observe(self, run: Run) -> Observation:
+        return run.client.observe(full_timeout_for=[self._node])
+
+    def _do(self, run: Run) -> str:
+        switch = replace(self.request, switches=True, is_up=takes_part(self._observe(run), self._node))
+        if problems := self._send(run, switch).problems:
+            raise CtlError(
+                "command_failed", printable(f"node {self._node}: {problems[0]}"), hint=Advice("then", self.command)
+            )
+        try:
+            return self.plain.do(run)
+        except CtlError as error:
+            error.add_hint("once the cause is fixed, to go on", self.command)
+            if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
+                raise restated(error, error.code, f"node {self._node} did not come back: {failure}") from error
+            raise
+
+    def _failure(self, run: Run) -> str:
+        """Return the node's own error, or "" if the node is back or has logged none."""
+        with suppress(CtlError):
+            if not takes_part(self._observe(run), self._node):
+                return printable(self._send(run, replace(self.request, rolls_back=True, dry_run=True)).failure)
+        return ""
+
+    def _may_stop(self, run: Run, observed: Observation) -> list[Finding]:
+        """Return the rules of the rollback, which stops only a node that has not come back."""
+        if self.plain.name in run.progress.done or takes_part(observed, self._node):
+            return []
+        assert self.plain.rules is not None
+        return [*self.plain.rules(run, observed)]
+
+    def _undo(self, run: Run) -> None:
+        """Leave the node running. If it has come back, it keeps the change."""
+        if self.plain.name in run.progress.done:
+            with suppress(CtlError):  # otherwise the next run tells the machine
+                self._send(run, replace(self.request, is_up=True))
+            run.note(f"node {self._node} has come back, and keeps the change")
+        else:
+            self._put_back(run)
+        assert self.plain.undo is not None
+        self.plain.undo(run)
+
+    def _put_back(self, run: Run) -> None:
+        observed = self._observe(run)
+        # The machine acts on this observation, so the rules must hold for the same one.
+        if failed := [str(one) for one in self._may_stop(run, observed) if one.verdict.refuses]:
+            raise CtlError("refused", "; ".join(failed))
+        report = self._send(run, replace(self.request, rolls_back=True, is_up=takes_part(observed, self._node)))
+        for change in report.changes:
+            run.note(printable(change))
+        if report.problems:
+            raise CtlError("command_failed", printable("; ".join(report.problems)))
+        if report.changes and observed.leader is not None:
+            otherwise = f"node {self._node} has its previous settings and software, but does not follow the leader"
+            run.wait(lambda: takes_part(self._observe(run), self._node), self.timeout_s, otherwise)

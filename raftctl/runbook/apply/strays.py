@@ -1,0 +1,112 @@
+"""What `cluster apply` does about *strays*: credentials that machines have, and that the directory does not know.
+
+A stray may come from a colleague's copy of the directory, or its line may have been deleted by hand. It stays valid
+until the operator decides. Each decision is written into the directory's tokens file, and reaches the machines from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from raft_engine.common.installer.clients import clients_in, revoked_in
+from raft_engine.common.installer.machine import Report, text_of
+from raft_engine.common.installer.timers import TIMERS
+from raft_engine.common.token_lines import TokenLine
+from raftctl.advice import Advice, Command
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.tokens import TOKENS_FILE
+from raftctl.errors import CtlError
+
+
+class Strays(NamedTuple):
+    """The strays, by what becomes of them."""
+
+    kept: list[TokenLine]
+    revoked: list[TokenLine]
+    undecided: list[TokenLine]
+
+
+def strays_in(folder: CertificateFolder, reports: Iterable[Report]) -> list[TokenLine]:
+    own = set(folder.tokens())
+    return [one for one in clients_in("\n".join(line for report in reports for line in report.clients)) if one not in own]
+
+
+def revocations(folder: CertificateFolder, reports: Iterable[Report]) -> set[str]:
+    """Return the ids that the directory or any machine records as revoked."""
+    return revoked_in(text_of(folder.tokens_file)).union(*(report.revocations for report in reports))
+
+
+def decide(
+    folder: CertificateFolder,
+    reports: Collection[Report],
+    *,
+    keep: Collection[str],
+    revoke: Collection[str],
+    timers: Collection[str],
+) -> Strays:
+    """Sort the strays. A revocation that one machine has recorded holds for all.
+
+    Args:
+        keep: The ids of `--keep`.
+        revoke: The ids of `--revoke`.
+        timers: The timers that the command line moves, installs or removes.
+
+    Raises:
+        CtlError: An id is not that of a stray, and its decision is not in the directory yet.
+    """
+    found, recorded = strays_in(folder, reports), revocations(folder, reports)
+    _check_ids(folder, {one.id for one in found}, recorded, keep, revoke)
+    strays = Strays([], [], [])
+    for one in found:
+        if one.id in recorded or one.id in revoke:
+            strays.revoked.append(one)
+        elif one.id in keep or (_serves_timer(one, reports) and not _was_deleted(folder, one)):
+            strays.kept.append(one)
+        elif any(one.name == TIMERS[name].owner for name in timers):
+            strays.revoked.append(one)
+        else:
+            strays.undecided.append(one)
+    return strays
+
+
+def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
+    """Return whether `cluster apply` has created this token for a timer that still uses it."""
+    names = [name for name, timer in TIMERS.items() if (client.name, client.role) == (timer.owner, timer.role)]
+    return any(report.timers.get(name) == client.digest.hex() for name in names for report in reports)
+
+
+def _was_deleted(folder: CertificateFolder, client: TokenLine) -> bool:
+    """Return whether the line may have been deleted by hand, which leaves it in the directories of the machines."""
+    return any(client in clients_in(text_of(place / TOKENS_FILE)) for place in folder.machines.values())
+
+
+def _check_ids(
+    folder: CertificateFolder, strays: set[str], recorded: set[str], keep: Collection[str], revoke: Collection[str]
+) -> None:
+    own = {one.id for one in folder.tokens()}
+    for typed in (*keep, *revoke):
+        if typed not in strays | own | recorded:
+            hint = Advice("to see the ids", folder.command(Command("cluster apply", dry_run=True)))
+            raise CtlError(
+                "not_found_here", f"no machine that answers has a credential with the id {typed}", unchanged=True, hint=hint
+            )
+        if typed in keep and typed in recorded - own:
+            raise CtlError(
+                "refused",
+                f"--keep {typed}: that credential was revoked",
+                unchanged=True,
+                hint="create a new one for its owner",
+            )
+        if typed in revoke and typed in own:
+            hint = Advice("to revoke it", folder.command(Command("token revoke", typed)))
+            raise CtlError(
+                "refused", f"--revoke {typed}: that credential is in {folder.tokens_file}", unchanged=True, hint=hint
+            )
+
+
+def how_to_decide(folder: CertificateFolder, ids: Sequence[str]) -> Advice:
+    command, them = folder.command(Command("cluster apply")), "it" if len(ids) == 1 else "them"
+    return Advice(
+        f"To keep {them}", command.with_options(keep=[*ids]), f"To revoke {them}", command.with_options(revoke=[*ids])
+    )
