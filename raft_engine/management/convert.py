@@ -125,6 +125,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         fatal=node.fatal or metrics.fatal,
         fatal_code=node.fatal_code if node.fatal or metrics.fatal else None,
         free_bytes=counts.free_bytes,
+        log_bytes=UNSET if counts.log_bytes is None else counts.log_bytes,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
         run=_run_body(counts, node.cluster_id),
         out_of_service=metrics.out_of_service or None,

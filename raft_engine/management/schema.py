@@ -431,6 +431,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         excluded: The code of the alarm that excludes this node from every quorum, or null.
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store omits this field.
+        log_bytes: The size of the log's segment files. A node whose log is not open omits this field.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader
             itself, waiting to apply a committed entry also counts.
@@ -471,6 +472,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     fatal: str | None
     fatal_code: str | None
     free_bytes: int
+    log_bytes: int | UnsetType = UNSET
     kv: KeyValueCounts
     tls: TlsBody | None = None
     run: RunBody | None = None

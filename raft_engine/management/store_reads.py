@@ -38,6 +38,7 @@ class Counts(NamedTuple):
     file_bytes: int = 0
     free_bytes: int = 0
     backed_up_at: float | None = None
+    log_bytes: int | None = None
 
 
 async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
@@ -48,9 +49,10 @@ async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
 class CountsReader:
     """Reads the counts in one thread at a time, and falls back on the `last` counts while the disk hangs."""
 
-    def __init__(self, free_bytes: Callable[[], int]) -> None:
+    def __init__(self, free_bytes: Callable[[], int], log_bytes: Callable[[], int | None] = lambda: None) -> None:
         self.last = Counts(0, 0, free_bytes=free_bytes())
         self._free_bytes = free_bytes
+        self._log_bytes = log_bytes
         self._reading: asyncio.Future[None] | None = None
         self._due = 0.0
 
@@ -67,7 +69,7 @@ class CountsReader:
         if self._reading is None or self._reading.done():
             self._reading, self._due = loop.create_task(refresh()), loop.time() + COUNTING_S
         await asyncio.wait([self._reading], timeout=self._due - loop.time())
-        return self.last
+        return self.last._replace(log_bytes=self._log_bytes())
 
 
 def _count(store: KeyValueStore, cluster_id: str, free_bytes: int) -> Counts:

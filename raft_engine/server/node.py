@@ -152,7 +152,7 @@ class Node:
         self.tls.has_endpoint = bool(config.listen_management)
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
-        self.counts = CountsReader(self.data_dir.free_bytes)
+        self.counts = CountsReader(self.data_dir.free_bytes, self.data_dir.log_bytes)
         self.has_failed = False
         self._ends_on_failure = ends_on_failure
         self._stays_on_full_disk = stays_on_full_disk

@@ -231,6 +231,7 @@ async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(fil
     await node.member.wipe(barrier, "its log is damaged")
     status = (await client.get("/v1/status")).json()
     assert status["recovering"]["until"]["index"] == barrier.index
+    assert "log_bytes" not in status
     await node.start_raft()
     assert node.raft.metrics().recovery.until == barrier
     ending.set()

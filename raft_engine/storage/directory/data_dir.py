@@ -441,6 +441,11 @@ class DataDir:
         with disk_errors("looking for the data directory", self.path):
             self._lock.check_in_place()
 
+    def log_bytes(self) -> int | None:
+        """Return the size of the log's segment files, or None while the stores are closed."""
+        log = self._log
+        return None if log is None else log._file_bytes()  # noqa: SLF001 (a subclass of the log may have any public name)
+
     def free_bytes(self) -> int:
         """Return how much an ordinary user can still write on this disk; 0 if the disk does not
         report it.

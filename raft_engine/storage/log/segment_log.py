@@ -188,6 +188,10 @@ class SegmentLog:
     def sizes(self) -> tuple[tuple[int, int], ...]:
         return tuple((segment.last_index, segment.end) for segment in self._segments if segment.count)
 
+    def _file_bytes(self) -> int:
+        """Return the size of the segment files, without a disk call. May be called in any thread."""
+        return sum(max(segment.size, segment.end) for segment in tuple(self._segments))
+
     def hard_state(self) -> HardState:
         return self._hard_state.value
 
