@@ -18,8 +18,8 @@ NOTATION = re.compile(
 )
 
 
-def on_terminal(line: str, environment: dict[str, str]) -> tuple[int, str]:
-    """Run raftctl on a terminal of 80 x 24 and decline; return the exit code and what is shown."""
+def on_terminal(line: str, environment: dict[str, str], answer: str = "\x04") -> tuple[int, str]:
+    """Run raftctl on a terminal of 80 x 24; return the exit code and what stays on it. The default answer declines."""
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (24, 80))
     environment = {name: value for name, value in environment.items() if name != "COLUMNS"} | {"NO_COLOR": "1"}
@@ -27,13 +27,19 @@ def on_terminal(line: str, environment: dict[str, str]) -> tuple[int, str]:
         [sys.executable, "-m", "raftctl", *line.split()], stdin=theirs, stdout=theirs, stderr=theirs, env=environment
     ) as process:
         os.close(theirs)
-        os.write(ours, b"\x04")
+        os.write(ours, answer.encode())
         shown = b""
         with contextlib.suppress(OSError):  # the other side is closed
             while data := os.read(ours, 4096):
                 shown += data
     os.close(ours)
-    return process.returncode, shown.decode().replace("\r\n", "\n")
+    return process.returncode, left_on_screen(_with_echo_at_question(shown.decode(), answer))
+
+
+def _with_echo_at_question(shown: str, answer: str) -> str:
+    """Move the echo of an answer that was typed ahead to where a person would have typed it."""
+    echo = answer.replace("\n", "\r\n")
+    return shown.removeprefix(echo).replace("to continue: ", f"to continue: {echo}") if shown.startswith(echo) else shown
 
 
 def left_on_screen(shown: str) -> str:

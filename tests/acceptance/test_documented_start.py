@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.storage.files import Files
+from raft_engine.storage.log.checks import segment_paths
 from tests.acceptance.cluster import DEADLINE_S, ROOT
 from tests.acceptance.pages import at_a_terminal, prepare_calm_sandbox
 from tests.ports import free_sandbox_port
@@ -112,6 +114,10 @@ def test_the_quick_start(script):
     script.follow(comparing(QUICKSTART, "Purge the log"))
     script.follow(comparing(QUICKSTART, "Rebuild a node"))
     directory = script.data("raftctl dev status")["directory"]
+    segments = segment_paths(Path(directory, "n1/data/log"), Files()).values()
+    assert (
+        script.data("raftctl status")["nodes"][0]["status"]["log_bytes"] == sum(one.stat().st_size for one in segments) > 0
+    )
     script.follow(comparing("rejoin.md", "Empty a node by hand"), words={"~/.local/state/raftctl/dev": directory})
     script.run("raftctl verify")
     assert script.run("raftctl kv get greeting").stdout.strip() == "again"
@@ -126,7 +132,10 @@ def test_the_script_for_cron(script):
     assert "purged up to" in script.run("examples/nightly.sh dev").stdout
     assert json.loads(script.run("examples/nightly.sh nowhere", code=3).stderr)["code"] == "config"
     (cron,) = (line for line in sections(SCRIPTING)["A complete script"].splitlines() if line.startswith("17 3 "))
-    script.run(cron.partition("/usr/local/bin/")[2].replace("orders", "dev"))
+    line = cron.partition("/usr/local/bin/")[2].replace("orders", "dev")
+    assert script.run(f"({line}) 2>&1").stdout == ""
+    script.run("raftctl dev stop 3")
+    assert script.run(line).stdout != ""
 
 
 @pytest.mark.full

@@ -42,3 +42,13 @@ def test_screens_of_etcd(tmp_path):
         )
         cluster.kill(leader % 3 + 1)
         check([f"{line} --timeout 10s" for line in changes], environment(tmp_path), ExitCode.REFUSED)
+
+
+@needs_etcd
+def test_a_whole_rejoin_of_etcd_fits(tmp_path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        cluster.add_driver()
+        code, shown = on_terminal("rejoin-node 3", environment(tmp_path), f"{cluster.data('status')['cluster']}\n")
+        assert code == 0, shown
+        assert_fits(shown.replace(str(tmp_path), "~/.local"))
