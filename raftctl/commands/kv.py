@@ -85,6 +85,8 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     try:
         found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))
     except CtlError as error:
+        if error.code in {"no_leader", "no_quorum"}:
+            error.add_hint("to read a value that may be outdated", Command("kv get", key, consistency="stale"))
         if error.code != "key_not_found":
             raise
         raise CtlError(error.code, f"there is no key {key}", status=error.status) from error

@@ -314,3 +314,8 @@ def test_a_last_write_that_is_too_late_to_be_sent_does_not_hide_the_cause(cluste
 
     monkeypatch.setattr(HttpClusterClient, "kv_put", put)
     assert raftctl("kv put key value -o json", code=11).error["code"] == "no_leader"
+
+
+def test_a_read_without_a_leader_offers_a_stale_one(cluster, raftctl):
+    cluster.answers("/v1/kv/a", *[problem(503, "no_leader")] * 9, method="GET")
+    assert "raftctl kv get a --consistency stale" in advised(raftctl("kv get a --timeout 0 -o json", code=None).error)
