@@ -28,8 +28,8 @@ from raftctl.session import Session
 from raftctl.text import counted, node_list
 from raftctl.views.cluster import cluster_data, headline, status_table
 
-_Node = Annotated[str, argument("NODE", "Node id.", autocompletion=complete_nodes)]
-"""A node as text, because the session would look for it in the cluster of the current context."""
+_Nodes = Annotated[list[str], argument("NODE...", "Node ids.", autocompletion=complete_nodes)]
+"""Nodes as text, because the session would look for them in the cluster of the current context."""
 
 
 def up(
@@ -126,7 +126,8 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
 def _check_no_data_lost(observed: Observation) -> None:
     """Fail if waiting cannot help: the leader has fenced a node, or too few nodes have their data to elect a leader."""
     lost = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
-    hint = Advice("if you have no copy of that data", Command("dev down", purge=True), "then", Command("dev up"))
+    start_over = Advice("to start over", Command("dev down", purge=True), "then", Command("dev up"))
+    hint = Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over)
     if observed.leader is not None:
         lost = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
         hint = Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in lost))
@@ -170,44 +171,55 @@ def status(session: Session, directory: DirOption = None) -> None:
     session.output.show("dev-status", data, [table], items=items, names=[item["node"] for item in items])
 
 
-def stop(session: Session, node: _Node, directory: DirOption = None) -> None:
-    """Stop the process of one node, to try out a failure."""
-    sandbox, number = _find(directory, node)
-    changed = sandbox.running(number)
+def stop(session: Session, node: _Nodes, directory: DirOption = None) -> None:
+    """Stop the processes of some nodes, to try out a failure."""
+    sandbox, numbers = _find(directory, node)
+    changed = [number for number in numbers if sandbox.running(number)]
     if not session.flags.dry_run:
-        _stop(session, sandbox, [number])
-    _show_node(session, sandbox, number, "stopped", changed=changed)
+        _stop(session, sandbox, numbers)
+    _show_nodes(session, sandbox, numbers, "stopped", changed)
 
 
-def start(session: Session, node: _Node, directory: DirOption = None) -> None:
-    """Start the process of one node, and wait until it answers."""
-    sandbox, number = _find(directory, node)
-    changed = not sandbox.running(number)
-    if session.flags.dry_run:
-        sandbox.check_ports([number] if changed else [])
-    else:
+def start(session: Session, node: _Nodes, directory: DirOption = None) -> None:
+    """Start the processes of some nodes, and wait until they answer."""
+    sandbox, numbers = _find(directory, node)
+    changed = [number for number in numbers if not sandbox.running(number)]
+    sandbox.check_ports(changed)
+    if not session.flags.dry_run:
         with _client(session, sandbox) as client:
-            sandbox.start(number)
-            while not (sandbox.is_listening(number) and client.observe().status(number)):
-                sandbox.check_alive([number])
-                if not session.deadline.again():
-                    raise CtlError("not_observed", f"node {number} does not answer", hint=f"see {sandbox.log_path(number)}")
-    _show_node(session, sandbox, number, "started", changed=changed)
+            for number in numbers:
+                sandbox.start(number)
+            for number in numbers:
+                _wait_for_answer(session, sandbox, client, number)
+    _show_nodes(session, sandbox, numbers, "started", changed)
 
 
-def _find(directory: Path | None, typed: str) -> tuple[Sandbox, int]:
-    """Return the local cluster, and the id of one of its nodes."""
+def _wait_for_answer(session: Session, sandbox: Sandbox, client: ClusterClient, number: int) -> None:
+    while not (sandbox.is_listening(number) and client.observe().status(number)):
+        sandbox.check_alive([number])
+        if not session.deadline.again():
+            raise CtlError("not_observed", f"node {number} does not answer", hint=f"see {sandbox.log_path(number)}")
+
+
+def _find(directory: Path | None, typed: list[str]) -> tuple[Sandbox, list[int]]:
+    """Return the local cluster, and the ids of some of its nodes."""
     sandbox = Sandbox.load(sandbox_path(directory))
     nodes = tuple(NodeReport(node_id=number, management=sandbox.url(number)) for number in sandbox.state.nodes)
-    sandbox.check_has(number := parse_node(typed, lambda: Observation(nodes=nodes)))
-    return sandbox, number
+    numbers = list(dict.fromkeys(parse_node(one, lambda: Observation(nodes=nodes)) for one in typed))
+    for number in numbers:
+        sandbox.check_has(number)
+    return sandbox, numbers
 
 
-def _show_node(session: Session, sandbox: Sandbox, number: int, state: str, *, changed: bool) -> None:
+def _show_nodes(session: Session, sandbox: Sandbox, numbers: list[int], state: str, changed: list[int]) -> None:
     kind, verb = ("plan", "would be") if session.flags.dry_run else ("dev-node", "is")
-    data = {"node": number, "changed": changed, "data_directory": str(sandbox.data_path(number))}
-    text = f"node {number} {verb if changed else 'was already'} {state}; its data is in {sandbox.data_path(number)}"
-    session.output.show(kind, data, [text], names=[number])
+    items = []
+    lines = []
+    for number in numbers:
+        path = sandbox.data_path(number)
+        items.append({"node": number, "changed": number in changed, "data_directory": str(path)})
+        lines.append(f"node {number} {verb if number in changed else 'was already'} {state}; its data is in {path}")
+    session.output.show_one_or_more(kind, items, lines, names=numbers)
 
 
 def _stop(session: Session, sandbox: Sandbox, numbers: list[int]) -> None:

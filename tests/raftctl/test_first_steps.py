@@ -75,3 +75,10 @@ def test_ctrl_c_at_a_question_is_reported_on_a_new_line(cluster, raftctl, monkey
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=interrupt))
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert "[y/N] \nerror: interrupted" in raftctl("purge-log --upto 40 --color never", code=130).err
+
+
+def test_several_nodes_are_stopped_and_started_at_once(raftctl, running):
+    raftctl("dev stop 1 4", code=13)
+    assert running == {1, 2, 3}
+    assert (raftctl("dev stop 1 2 1 -o name").out, running) == ("1\n2\n", {3})
+    assert (raftctl("dev start 1 2 3 -o json").data["changed"], running) == (True, {1, 2, 3})
