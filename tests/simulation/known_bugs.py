@@ -526,8 +526,8 @@ TRANSFER = (
         "leader_with_a_hung_disk_keeps_leading",
         "stalls 100",
         "core.stalling",
-        "        _hand_over(state, state.leader, now, out)\n",
-        "        pass\n",
+        "from raft_engine.core.leadership_transfer import begin_transfer\n",
+        "def begin_transfer(*_, **__): pass\n",
         "no write is answered, although a majority is healthy",
     ),
     bug(

@@ -216,7 +216,7 @@ def test_only_what_no_survivor_can_vouch_for_is_missing(seed):
     assert base.index > max(len(simulation.committed), *(entry.index for entry in kept))
 
 
-@pytest.mark.parametrize("seed", [15, 19])
+@pytest.mark.parametrize("seed", [3, 5])
 def test_the_longest_log_would_lack_acknowledged_writes(seed):
     with quiet():
         simulation = lived(seed)
