@@ -91,3 +91,11 @@ def test_a_node_that_a_killed_run_has_stopped_is_started_before_the_lock_expires
     with mock.patch.object(runbook, "deliver", wraps=runbook.deliver) as deliver:
         raftctl(f"cluster apply {options}", code=5)
     assert [request.starts for request in deliver.call_args.args[1].values()] == [True, is_started, True]
+
+
+@pytest.mark.slow
+def test_a_repeated_table_is_reported_with_its_line(raftctl, hosts):
+    path = Path("orders-1/node.toml")
+    text = path.read_text("utf-8") + "[raft]\n[raft]\n"
+    path.write_text(text, "utf-8")
+    assert f"line {len(text.splitlines())}" in raftctl("cluster apply --dry-run", code=3).err

@@ -18,7 +18,7 @@ from raft_engine.common.installer.software import release_of
 from raftctl.client.parallel import ParallelCalls
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.reading import read_bytes, read_text
+from raftctl.config.reading import parse_toml, read_bytes, read_text
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_folder import SETTINGS_FILE, machine_in
 from raftctl.credentials.machines import machines_in_use
@@ -100,12 +100,15 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
         paths += [folder.certificate(stem), folder.key(stem)]
     if (place := folder.machines.get(stem)) is not None:
         paths.append(place / SETTINGS_FILE)
-        if (machine := machine_in(place)) is None or machine.node_id != node:
-            raise CtlError("config", f"{paths[-1]} is not TOML with the id and addresses of node {node}", hint="correct it")
     try:
-        return {path.name: read_text(path) for path in paths}
+        files = {path.name: read_text(path) for path in paths}
     except OSError as error:
         raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
+    if place is not None:
+        parse_toml(files[SETTINGS_FILE], str(paths[-1]))  # its error names the line
+        if (machine := machine_in(place)) is None or machine.node_id != node:
+            raise CtlError("config", f"{paths[-1]} does not have the id and addresses of node {node}", hint="correct it")
+    return files
 
 
 def deliver(
