@@ -115,7 +115,11 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         replaced = [(present[one.node_id], one) for one in changed if one.node_id in present]
         gone = [*dropped, *(old for old, _new in replaced)]
         others = [one for one in present.values() if one not in (*gone, *machines)]
-        first.append(lambda: _save_context(folder, name, admin, machines, gone, others, is_formed=bool(members)))
+        first.append(
+            lambda: _save_context(
+                folder, name, admin, machines, gone, others, is_formed=bool(members), dry_run=session.flags.dry_run
+            )
+        )
     if not present and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
         session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
     places = [folder.machines[f"node-{one.node_id}"] for one in machines]
@@ -231,6 +235,7 @@ def _save_context(
     others: Collection[Machine],
     *,
     is_formed: bool,
+    dry_run: bool,
 ) -> None:
     """Add the context and make it the current one, or change its endpoints."""
     stale = {one.place for one in gone} - {one.place for one in (*machines, *others)}
@@ -240,12 +245,13 @@ def _save_context(
         return msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
-        change_context(context[0], changed)
+        change_context(context[0], changed, dry_run=dry_run)
     elif not is_formed and name not in read_config().contexts:
         authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
         entry = ContextEntry(endpoints=tuple(one.url for one in others), cacert=authority, cert=certificate)
-        add_context(name, changed(entry))
-        use_context(name)
+        add_context(name, changed(entry), dry_run=dry_run)
+        if not dry_run:
+            use_context(name)
 
 
 def _start_by_hand(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:

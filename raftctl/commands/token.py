@@ -75,10 +75,6 @@ def create(
     folder = folder_at(session, directory, may_be_absent=True)
     is_added = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
     is_piped = str(to) == STANDARD_INPUT
-    if session.flags.dry_run:
-        text = f"would write a token to {path}" + f", and its hash to {folder.tokens_file}" * is_added
-        session.output.show("plan", {"file": str(path)}, [text], names=[path])
-        return
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
@@ -90,6 +86,12 @@ def create(
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if is_added:
             folder.change_tokens(add=[created.line])
+    if session.flags.dry_run:
+        text = f"would write a token to {path}"
+        if is_added:
+            text += f", and its hash to {folder.tokens_file}"
+        session.output.show("plan", {"file": str(path)}, [text], names=[path])
+        return
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)

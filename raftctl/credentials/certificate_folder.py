@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -382,16 +382,16 @@ class CertificateFolder:
         """Write the files of the block atomically when the block ends. Other commands wait meanwhile.
 
         Yields:
-            A list for calls that must succeed before any file gets its final name.
+            A list for calls that must succeed before any file gets its final name. A dry run makes them too.
         """
         first: list[Callable[[], None]] = []
         is_new = not self.path.exists()
-        with nullcontext() if self._dry_run else exclusive(self.tokens_file):
+        with exclusive(self.tokens_file, dry_run=self._dry_run):
             self._pending = {}
             try:
                 yield first
+                write(list(self._pending.values()), replaces=True, first=first, dry_run=self._dry_run)
                 if not self._dry_run:
-                    write(list(self._pending.values()), replaces=True, first=first)
                     self._delete_obsolete()
             finally:
                 self._pending, self._obsolete = None, []
@@ -411,8 +411,8 @@ class CertificateFolder:
             check_absent([file.path for file in files], hint)
         if self._pending is not None:
             self._pending |= {file.path: file for file in files}
-        elif not self._dry_run:
-            write(files, replaces=replaces, hint=hint)
+        else:
+            write(files, replaces=replaces, hint=hint, dry_run=self._dry_run)
 
     def _copies(self, file: NewFile) -> list[NewFile]:
         name = file.path.name

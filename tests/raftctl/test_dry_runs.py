@@ -92,10 +92,12 @@ REFUSED = [
     f"{EXPORT} --to access; context import access",
     f"{EXPORT} --to access; no home; context import access",
     f"{CA}; {CA}",
+    f"{CA} --dir file/certs",
     f"{CA}; cert node 1=localhost; cert node 1=localhost",
     "cert client ann",
     f"{CA}; cert renew ann",
-    "token create read a/b",
+    "token create read ann; token create read ann",
+    "token create read ann --to file/token",
     f"{CA}; token revoke ann",
 ]
 ACCEPTED = [
