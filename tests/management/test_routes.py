@@ -453,6 +453,7 @@ async def test_a_stopped_engine_is_reported_with_how_to_start_it(node, client, r
     node.raft = None
     body = {"upto": 1, "to": 2, "enable_tick": True, "id": 4, "voters": [1], "data": "", **MEMBERS["1"]}
     body["calls"] = [{"data": ""}]
+    body["side"] = "source"
     wanted = {name: body[name] for name in body if name in (row.request.__struct_fields__)}
     if row.path == "/v1/init":
         node.failure = Stopped("the engine is stopped")

@@ -12,26 +12,8 @@ from raft_engine.storage import snapshot_files
 from raft_engine.storage.files import Files
 from tests.kv.database_files import execute
 from tests.polling import until
-from tests.server.node_cluster import Cluster
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-async def behind(tmp_path, monkeypatch):
-    """A cluster, and the number of its stopped follower, whose entries the others have purged."""
-    monkeypatch.setattr(shipments, "PAUSE_MS", (50.0, 50.0))
-    cluster = Cluster(tmp_path, 3, 0, install_snapshot_timeout_ms=200)
-    await cluster.start()
-    await cluster.put("a", b"1")
-    await cluster.stop(follower := cluster.follower())
-    await cluster.put("b", b"2")
-    for node in cluster.nodes.values():
-        await node.raft.trigger.snapshot()
-        await node.raft.trigger.purge_log(node.raft.metrics().snapshot.index)
-    yield cluster, follower
-    await cluster.stop()
-    await cluster.http.aclose()
 
 
 async def catches_up(cluster, follower):

@@ -99,9 +99,10 @@ async def digest(call: Call) -> Reply:
     "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node a read of its data. "
     "The `source` keeps that state for the transfer, and the `target` postpones its digest.",
     replies={200: schema.PrepareDigestReply},
-    codes=("precondition_failed",),
+    codes=("precondition_failed", "raft_stopped"),
 )
 async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply:
+    call.context.raft()  # a stopped engine gets a new store when it starts
     call.context.check_expectation(body.expect)
     store = call.context.node.store
     if not isinstance(store, DiskStore):
