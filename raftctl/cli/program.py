@@ -20,7 +20,7 @@ from raftctl.cli.help import is_for_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.command_table import COMMANDS, PREFERRED, instead_on_etcd, subcommands
 from raftctl.commands.invocation import Invocation
-from raftctl.config.etcd_user import masked_in_message
+from raftctl.config.etcd_user import masked
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
@@ -118,6 +118,17 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
         meant = EQUIVALENTS.get(f"{path} {wanted[1]}".lstrip())
         if meant is not None:  # Typer's guess goes by spelling, and may name the opposite
             message, hint = _GUESS.sub("", message), meant
-    message = masked_in_message(message, arguments)
+    message = _with_user_masked(message, arguments)
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE
+
+
+def _with_user_masked(message: str, arguments: Sequence[str]) -> str:
+    """Return a message of the parser in which the value of `--user` is masked.
+
+    The parser quotes that value if the option before `--user` lacks its own value.
+    """
+    for before, word in zip(("", *arguments), arguments, strict=False):
+        if before == "--user" or word.startswith("--user="):
+            message = message.replace(repr(word), repr(masked(word))).replace(word, masked(word))
+    return message

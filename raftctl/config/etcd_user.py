@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Final
 
 _IN_TOML: Final = (
@@ -23,14 +22,3 @@ def masked_in_toml(text: str) -> str:
     for pattern in _IN_TOML:
         text = pattern.sub(r"\1…", text)
     return text
-
-
-def masked_in_message(message: str, arguments: Sequence[str]) -> str:
-    """Return a message of the parser in which the value of `--user` is masked.
-
-    The parser quotes that value if the option before `--user` lacks its own value.
-    """
-    for before, word in zip(("", *arguments), arguments, strict=False):
-        if before == "--user" or word.startswith("--user="):
-            message = message.replace(repr(word), repr(masked(word))).replace(word, masked(word))
-    return message
