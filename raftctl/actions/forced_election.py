@@ -36,6 +36,7 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
             win, or the campaign failed. After an unknown outcome nothing more is sent.
     """
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
+    failure: CtlError | None = None
     for attempt in range(HANDOVERS):
         observed = _await_catch_up(session, observed, node)
         if observed.leads(node):
@@ -55,6 +56,7 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
             return elected
         if not tries_again or observed.leader is None:
             break
+    assert failure is not None
     if has_working_leader(observed) and _cannot_win(observed, node, failure):
         failure.add_hint(f"node {node} could not win a campaign either, so none was started", see("doctor"))
         raise failure

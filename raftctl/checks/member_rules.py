@@ -32,7 +32,7 @@ def one_leader(observed: Observation) -> Finding:
     measured = f"{who}: {measured}"
     hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
     cut_off = [status.node_id for status in asked if observed.absence(status.node_id) is Absence.UNREACHED]
-    if observed.leader is None and observed.quorum.is_lost:
+    if observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum:
         measured, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
     elif cut_off and not agree:
         measured += f"; the leader cannot reach {node_list(cut_off)}"

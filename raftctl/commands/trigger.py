@@ -16,9 +16,11 @@ from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
 from raftctl.cluster.models import BEFORE_LOG
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.command_table import instead_on_etcd
 from raftctl.commands.options import AllOption, NodeOption, ToOption, argument, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
+from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import is_interactive
 from raftctl.session import Session
@@ -117,6 +119,8 @@ def purge_log(
 def _limit_and_node(session: Session, word: str | None, upto: str | None, node: int | None) -> tuple[str, int | None]:
     """Return the values of `--upto` and `--node`. A bare word is the limit, or the node if `--upto` is given too."""
     if upto is None:
+        if session.settings.engine is Engine.ETCD:
+            raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
         if word is None:
             raise usage("missing option --upto", _HOW_TO_PURGE)
         try:
@@ -164,10 +168,15 @@ def allow_next_revert(
 def _perform_on_all(
     session: Session, observed: Observation, actions: Sequence[Action], later: Command, *, strict: bool = False
 ) -> None:
-    """Serve the fit nodes, and name the other members. With `strict`, a rule that refuses one node refuses all."""
+    """Serve the fit nodes, and name the other members.
+
+    A rule that fails on a node that is up refuses the whole command, because its hint can be followed at once. With
+    `strict`, so does a rule that fails on any node.
+    """
     chosen = {one.node for one in actions}
     left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
-    refused = {one.node: found.measured for one in actions for found in one.findings if found.verdict.refuses}
+    absent = [one for one in actions if one.node is not None and not observed.is_up(one.node)]
+    refused = {one.node: found.measured for one in absent for found in one.findings if found.verdict.refuses}
     if not strict and len(refused) < len(actions):
         actions = [one for one in actions if one.node not in refused]
         members = observed.membership.members

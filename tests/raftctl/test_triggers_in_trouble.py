@@ -74,7 +74,7 @@ def test_the_raw_trigger_campaigns_whatever_the_lag(cluster, raftctl):
 @pytest.mark.parametrize(
     ("option", "prepare"),
     [
-        ("", lambda c: c.nodes[2].update(snapshot=None)),
+        ("", lambda c: c.nodes[2].update(snapshot=None) or c.target(2).update(state="unreachable")),
         ("--snapshot", lambda c: c.nodes[2].update(alarms=[{"code": "disk_stalled"}])),
         ("--snapshot", lambda c: c.nodes[2].update(restoring={"size_bytes": 9})),
         ("--snapshot", lambda c: c.answers("/v1/trigger/snapshot", problem(409, "snapshot_deferred"), node=2)),
