@@ -67,6 +67,8 @@ def _optional(check: Check) -> Check:
 
 def number(name: str, value: Any) -> float:
     """Return a number, such as a duration. It may be negative or infinite."""
+    if type(value) is float and value >= 0.0:  # the usual case of reads and writes
+        return value
     if not hasattr(value, "__float__"):
         raise _wrong(name, value, "a number")
     if math.isnan(value):

@@ -169,6 +169,8 @@ class Raft(Writes, EngineView):
         """
         if self._loop.is_over:
             raise self._stopped()
+        if type(lease) is bool and type(wait_ms) is float and wait_ms >= 0.0:  # saves two calls for each read over HTTP
+            return self._loop.read(lease, wait_ms, done)
         return self._loop.read(bool(lease), number("wait_ms", wait_ms), done)
 
     async def read_index(self, *, lease: bool = False, timeout_s: float = 5) -> LogIndex:
