@@ -506,8 +506,8 @@ WAY_B = (
         "boot_counter_does_not_rise",
         "test tests/storage/test_identity.py::test_an_identity_is_kept_and_every_start_is_counted",
         "storage.identity",
-        "boot_count=identity.boot_count + 1,",
-        "boot_count=max(1, identity.boot_count),",
+        "boot_count=identity.boot_count + 1",
+        "boot_count=max(1, identity.boot_count)",
         "a directory restored from an older copy looks like the one that ran last",
     ),
     bug(

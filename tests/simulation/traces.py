@@ -195,7 +195,8 @@ def _is_place(kind: str, what: str, line: Line) -> bool:
         return line.after is not None
     if line.step != what or line.after is None:
         return False
-    return what != "Append" or line.numbers[3] > line.numbers[1]
+    # A refused append brings no entries, and the next append repeats all that it has changed.
+    return what != "Append" or line.numbers[1] < line.numbers[3] == line.after.last
 
 
 def _matters(run: Run, place: int) -> bool:
