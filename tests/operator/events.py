@@ -270,9 +270,12 @@ def happen(world, event, rng, command=None, moment=""):
 def stop_faults(world):
     """Make the network whole, let every process go on, and set the clocks. Dead nodes stay dead."""
     world.era += 1
+    has_hung = world.hanging(kernel.now)
     network.heal()
     for one in (*world.desks, *(machine.process for machine in world.machines.values() if machine.process)):
         one.ahead_s = 0.0
     for machine in world.machines.values():
         if machine.process is not None:
             machine.process.resume()
+    if has_hung:
+        sleep(0.01)  # a purge that has waited for the disk must not count as the work of the next command
