@@ -47,11 +47,6 @@ class Cluster:
         for node in nodes:
             del self.services[node]
 
-    def excuse_exits(self, node: int) -> int:
-        """Accept that the present event has made a service exit, and return how often."""
-        before, self.services[node] = self.services[node], Service.on(self.hosts[node], self.unit)
-        return self.services[node].restarts - before.restarts
-
     def replace_host(self, old: int, new: int, host: Host) -> None:
         """Put a node in the place of another one, for the clients too."""
         self._addresses[self._addresses.index(self.hosts.pop(old).address)] = host.address

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -89,6 +90,29 @@ class Host:
             yield
         finally:
             self.run("fsfreeze", "--unfreeze", DATA)
+
+    @contextmanager
+    def slow_syncs(self, unit: str, delay_ms: int) -> Iterator[None]:
+        """Delay each sync in the present threads of a service. The main thread is not traced, so that it keeps its speed."""
+        (pid,) = (self._cgroup / f"system.slice/{unit}.service/cgroup.procs").read_text().split()
+        threads = ",".join(task.name for task in Path("/proc", pid, "task").iterdir() if task.name != pid)
+        delay = f"--inject=fsync,fdatasync:delay_enter={delay_ms}ms"
+        command = ["strace", "-qq", "--output=/dev/null", "--trace=fsync,fdatasync", delay, f"--attach={threads}"]
+        with subprocess.Popen(command) as tracer:
+            try:
+                yield
+            finally:
+                tracer.terminate()
+
+    @contextmanager
+    def narrow_link(self, mbit: int) -> Iterator[Callable[[], int]]:
+        """Limit the rate at which the host receives. Yield a function that returns the bytes received since."""
+        device = ("dev", self.name, "root")
+        run("tc", "qdisc", "add", *device, "tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms")
+        try:
+            yield lambda: json.loads(run("tc", "-json", "-statistics", "qdisc", "show", *device))[0]["bytes"]
+        finally:
+            run("tc", "qdisc", "delete", *device)
 
     def is_on(self) -> bool:
         return self._systemd() is not None

@@ -4,7 +4,7 @@ The rehearsal boots four Debian 12 hosts in namespaces, each with systemd, sshd 
 one of them, a user with sudo deploys a wheel to the other three, with the README's commands and without
 the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
-timers, a revocation, a renewal, reboots, a disk that hangs, a disk that fills, and a replaced machine.
+timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, and a replaced machine.
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
 rest until the survivor is back, and during a restore.
 

@@ -42,9 +42,9 @@ class Shell:
     def type_on(self, host: Host, line: str) -> str:
         return self.type(f"ssh {host.address} {shlex.quote(line)}")
 
-    def data(self, line: str) -> Any:
+    def data(self, line: str, code: int = 0) -> Any:
         """Return the field `data` of raftctl's result."""
-        return json.loads(self.type(f"{line} -o json"))["data"]
+        return json.loads(self.type(f"{line} -o json", code))["data"]
 
     def _record(self, text: str) -> None:
         with self._transcript.open("a", encoding="utf-8") as transcript:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.events import copies, credentials, disks, etcd, machines, recovery, rejoins, timers, triggers
+from tests.rehearsal.events import copies, credentials, disks, etcd, machines, recovery, rejoins, slowness, timers, triggers
 
 UPGRADE: Final = "upgrade"
 """This event begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
@@ -40,6 +40,8 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "revoke": credentials.revoke,
     "renew": credentials.renew,
     "reboot": machines.reboot,
+    "slow-disks": slowness.slow_disks,
+    "narrow-link": slowness.narrow_link,
     "disk-hangs": disks.hangs,
     "disk-fills": disks.fills,
     "replace": machines.replace,

@@ -33,6 +33,7 @@ def fills(cluster: Cluster) -> str:
                     os.posix_fallocate(filler.fileno(), filler.seek(0, os.SEEK_END), size)
         cluster.clients.fill(megabytes=20)
         cluster.clients.wait_for_progress()
-        cluster.operator.type("raftctl doctor", code=10)
+        findings = cluster.operator.data("raftctl doctor", code=10)["findings"]
+        require(("disk", node) in [(one["rule"], one["node"]) for one in findings], f"doctor names no full disk: {findings}")
     cluster.wait_until_healthy()
-    return f"node {node} is back after {cluster.excuse_exits(node)} exits"
+    return f"node {node} is back without a restart"
