@@ -23,8 +23,8 @@ from concurrent.futures import Future
 from threading import Condition, Thread
 from typing import Final
 
+from raft_engine.kv.hashing import digest_steps
 from raft_engine.kv.known_damage import KnownDamage
-from raft_engine.kv.stream import digest_steps
 from raft_engine.kv.views import View
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import LogId

@@ -38,7 +38,7 @@ from raft_engine.kv.connections import has_checksums, uri_of
 from raft_engine.kv.database import Database, Pinned
 from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView
-from raft_engine.kv.stream import digest_steps
+from raft_engine.kv.hashing import digest_steps
 from raft_engine.kv.tables import require_cluster, tables_of
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, disk_errors

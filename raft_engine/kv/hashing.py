@@ -1,4 +1,4 @@
-"""A SHA-256 that a second thread computes while its caller reads the next blocks.
+"""The digest of a view: a SHA-256 that a second thread computes while the next blocks are read.
 
 Reading and hashing large values take about equally long, and both release the GIL. The second thread
 is used only while no client is served, so that a digest never takes two processors from clients.
@@ -8,16 +8,28 @@ from __future__ import annotations
 
 import hashlib
 from collections import deque
+from collections.abc import Generator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
-from raft_engine.common.pacer import DEMAND
+from raft_engine.common.pacer import DEMAND, paced
 from raft_engine.common.threads import Workers
+from raft_engine.kv.stream import encode_body
+from raft_engine.kv.views import View
 
 THREAD_FROM_BYTES: Final = 4 * 1024 * 1024
 """Less data is hashed so quickly that no thread is started."""
 WAITING_BLOCKS_MAX: Final = 8
+
+
+def digest_steps(view: View) -> Generator[None, None, str]:
+    """Compute the digest, yielding after each block; return it in hexadecimal."""
+    with closing(view), closing(OverlappedHash()) as digest:
+        for block in paced(encode_body(view)):
+            digest.update(block)
+            yield
+        return digest.hexdigest()
 
 
 class OverlappedHash:

@@ -14,7 +14,7 @@ restoring a snapshot give the same digest.
 from __future__ import annotations
 
 import operator
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import islice
 from typing import Annotated, Final, Literal
@@ -25,7 +25,6 @@ from msgspec import Meta
 from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, KEYS_TAG, LENGTH, Row, framed
-from raft_engine.kv.hashing import OverlappedHash
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.decoding import decoding
 from raft_engine.types.log_id import LogId
@@ -70,7 +69,7 @@ def encode_state(view: View) -> Iterator[bytes]:
     """Yield the whole stream, one block at a time, at the pace that clients allow."""
     with closing(view):
         yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
-        yield from paced(_encode_body(view))
+        yield from paced(encode_body(view))
 
 
 def begins_stream(chunk: bytes) -> bool:
@@ -101,16 +100,8 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield from following
 
 
-def digest_steps(view: View) -> Generator[None, None, str]:
-    """Compute the digest, yielding after each block; return it in hexadecimal."""
-    with closing(view), closing(OverlappedHash()) as digest:
-        for block in paced(_encode_body(view)):
-            digest.update(block)
-            yield
-        return digest.hexdigest()
-
-
-def _encode_body(view: View) -> Iterator[bytes]:
+def encode_body(view: View) -> Iterator[bytes]:
+    """Yield the blocks that a digest covers."""
     for keys in view.blocks():
         yield keys.data
     remembered = view.remembered()
