@@ -91,7 +91,9 @@ def _last_index(name: str, value: Any) -> int:
     return int(value)
 
 
-def _switch(_name: str, value: object) -> bool:
+def _switch(name: str, value: object) -> bool:
+    if isinstance(value, str) and value.lower() in {"0", "false", "no", "off"}:  # Python takes these for true
+        raise _wrong(name, value, "True or False")
     return bool(value)
 
 

@@ -118,3 +118,8 @@ def test_a_blocking_caller_gets_the_error(tmp_path):
         with pytest.raises(TypeError, match="upto must be an integer, not LogId; pass its index"):
             raft.run(lambda raft: raft.trigger.purge_log(written.log_id))
         assert raft.write(b"1").result == 2
+
+
+async def test_the_text_no_grants_no_permission(raft):
+    with pytest.raises(TypeError, match="allow must be True or False"):
+        await raft.trigger.allow_next_revert(2, "no")
