@@ -241,6 +241,7 @@ _EVENTS = (
     "leader_changed",
     "leader_elected",
     "log_truncated",
+    "log_hangs",
     "membership_committed",
     "membership_proposed",
     "membership_taken_back",
