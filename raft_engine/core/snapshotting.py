@@ -124,7 +124,8 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
     if event.meta is None:
         for waiter in state.snapshot_waiters:
             detail = event.failure or "the state machine deferred the snapshot"
-            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="ask again later"))
+            hint = "remove the cause, then ask again" if event.failure else "ask again later"
+            out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=hint))
         state.snapshot_waiters.clear()
         return
     if event.meta.last_log_id.index >= state.snapshot.last_log_id.index:

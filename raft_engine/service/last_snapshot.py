@@ -71,7 +71,7 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
         logger.warning(
             "the node stops without a new snapshot, so its next start applies entries again: %s (hint: %s)",
             f"it took more than {LIMIT_S:g} s" if isinstance(error, TimeoutError) else error,
-            "start it with the version that wrote them, and take a snapshot before you deploy another",
+            "the log keeps the entries; other code could give them other results, so take a snapshot before a deploy",
         )
 
 

@@ -89,7 +89,9 @@ def _longer_timeouts(needed_ms: float) -> Advice:
     """Return the settings to change. The heartbeat interval stays, because nodes that have not restarted yet rely on it."""
     shortest_ms = math.ceil(needed_ms * _HEADROOM / _STEP_MS) * _STEP_MS
     values = f"election_timeout_min_ms = {shortest_ms} and election_timeout_max_ms = {2 * shortest_ms}"
-    return Advice(f"set {values} under [raft] in every node.toml", "then", Command("rolling-restart"))
+    return Advice(
+        f"set {values} under [raft] in every node.toml", "then, while no client uses lease reads", Command("rolling-restart")
+    )
 
 
 RULES: Final[Mapping[str, Rule]] = {"slow-disk": _slow_disk, "slow-link": _slow_link}
