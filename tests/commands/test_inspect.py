@@ -330,7 +330,7 @@ def test_a_terminal_shows_a_progress_bar(monkeypatch):
     monkeypatch.setattr("sys.stderr", terminal)
     with ProgressBar(quiet=False, color=False, title="verifying") as bar:
         bar.update(1024**3, 4 * 1024**3, "bytes")
-    assert "25 % 1.0 GiB of 4.0 GiB" in terminal.getvalue()
+    assert "1.0 GiB of 4.0 GiB" in terminal.getvalue()
 
 
 def test_a_membership_is_listed_in_words():

@@ -765,7 +765,7 @@ def test_a_node_without_its_peers_is_reported_plainly(cluster, raftctl):
     cluster.lead(None)
     cluster.down |= {1: REFUSED, 2: REFUSED}
     measured = raftctl(f"{LINE} -o json", code=5).error["measured"]
-    assert measured["one-leader"]["measured"].startswith("1 voter reports: no node leads")
+    assert "nodes 1 and 2 are missing" in measured["one-leader"]["measured"]
     assert "known by no running member" in measured["config-settled"]["measured"]
 
 

@@ -224,7 +224,8 @@ def test_a_rehearsal_has_the_progress_and_the_tier_of_the_journal(toy, rehearsed
 
 def test_a_rehearsal_of_an_ended_run_has_no_steps(toy, rehearsed):
     end_as(dead_run(toy, "try a"), "undone")
-    assert "step a" not in rehearsed()["steps"]
+    assert "step a" not in rehearsed(undo=True)["steps"]
+    assert ended(rehearsed).rule_ids == ("run-open",)
 
 
 def test_a_rehearsal_names_the_run_that_has_done_the_work(toy, cluster, rehearsed):

@@ -58,5 +58,5 @@ NEEDED = {
 
 def line_of(path):
     """Return a command with what it cannot be without, and the name of each such parameter."""
-    needed = [one for one in parameters(path) if one.required]
+    needed = [one for one in parameters(path) if one.required or (path.endswith("purge-log") and one.name == "upto")]
     return {one.name: [*option_name(one), "1" if is_number(one) else NEEDED.get(one.name, "word")] for one in needed}
