@@ -25,7 +25,6 @@ from raft_engine.core.leader import LeaderState, PendingRead
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.quorum import highest_agreed
 from raft_engine.core.replication import quorum_acked_at, start_round
-from raft_engine.core.stalling import holds_up_entries
 from raft_engine.core.state import RaftState, ReadWaiter
 from raft_engine.types.ids import NOBODY, LogIndex, Millis, NodeId, PeerId
 from raft_engine.types.messages import ReadIndexRequest, ReadIndexResponse
@@ -190,7 +189,7 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     """
     if not state.read_waiters:
         return
-    if holds_up_entries(state):
+    if state.stall_holds_up_entries():
         _refuse_unapplied(state, out)
     unanswered = state.leader is None and any(not read.index for read in state.read_waiters.values())
     if unanswered and now >= state.read_asked_at + state.config.election_timeout_min_ms:

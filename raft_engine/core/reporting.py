@@ -9,7 +9,6 @@ from raft_engine.common.entry_waits import own_position, stalled_members
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
-from raft_engine.core.stalling import holds_up_entries
 from raft_engine.core.state import RaftState
 from raft_engine.types.durations import median
 from raft_engine.types.hints import Hint, run
@@ -53,7 +52,7 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         alarms=tuple(_alarms(state, now)),
         runtime_flags=state.flags,
         out_of_service="" if damaged is None else damaged.detail,
-        held_up_by=state.stall if holds_up_entries(state) else "",
+        held_up_by=state.stall if state.stall_holds_up_entries() else "",
     )
 
 

@@ -7,7 +7,7 @@ Rules:
    every few seconds stays stalled.
 3. A stalled node still serves what it can, because all disks may be slow together. It does not
    campaign while its log hangs, because it could not store its own vote. It is unready only while
-   the stall holds up its entries (`holds_up_entries`).
+   the stall holds up its entries (`RaftState.stall_holds_up_entries`).
 4. A stalled leader appends a blank entry, the probe. It hands over only if the successor and a quorum
    store the probe within half a timeout. That proves that an election can succeed and will help,
    also with voters of earlier releases, which report no stall. A voter that first needs older entries or
@@ -53,11 +53,6 @@ EARLY_SHARE: Final = 0.2
 def ran_ms(state: RaftState, now: Millis) -> Millis:
     """Return how much of the time since the last tick counts as a wait. In a longer gap, the process did not run."""
     return min(now - state.ticked_at, float(state.config.heartbeat_interval_ms))
-
-
-def holds_up_entries(state: RaftState) -> bool:
-    """Return whether the disk is stalled, and for a whole timeout no waiting entry was stored, or none was applied."""
-    return bool(state.stall) and max(state.log_waited_ms, state.apply_waited_ms) >= state.config.stall_timeout_ms
 
 
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:

@@ -349,6 +349,10 @@ class RaftState:
         low, high = self.config.election_timeout_min_ms, self.config.election_timeout_max_ms
         return low + (high - low) * self.random() + (0 if self.damage is None else high)
 
+    def stall_holds_up_entries(self) -> bool:
+        """Return whether the disk is stalled, and for a whole timeout no waiting entry was stored, or none was applied."""
+        return bool(self.stall) and max(self.log_waited_ms, self.apply_waited_ms) >= self.config.stall_timeout_ms
+
     def update_fitness(self) -> None:
         """Set `fitness` after a change of `damage`, `flags` or the stall."""
         undamaged = Fitness.FIT if self.flags.enable_elect and self.stalled_at is None else Fitness.DRAINED
