@@ -132,10 +132,12 @@ def test_the_script_for_cron(script):
     assert "purged up to" in script.run("examples/nightly.sh dev").stdout
     assert json.loads(script.run("examples/nightly.sh nowhere", code=3).stderr)["code"] == "config"
     (cron,) = (line for line in sections(SCRIPTING)["A complete script"].splitlines() if line.startswith("17 3 "))
-    line = cron.partition("/usr/local/bin/")[2].replace("orders", "dev")
+    line = cron.split(maxsplit=5)[5].replace("/usr/local/bin/", "").replace("orders", "dev")
     assert script.run(f"({line}) 2>&1").stdout == ""
     script.run("raftctl dev stop 3")
-    assert script.run(line).stdout != ""
+    mail = script.run(line).stdout
+    assert mail.startswith("exit code 10")
+    assert "node 3 does not answer" in mail
 
 
 @pytest.mark.full
