@@ -120,7 +120,9 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     found = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
     left_out = [column.title for at, column in enumerate(table.columns) if at in gone and at not in below]
     if left_out:
-        found.append(folded(f"(columns left out: {listed(left_out)})", width))
+        found.append(
+            folded(f"(columns left out: {listed(left_out)}; to see them, widen the terminal or pipe to cat)", width)
+        )
     for row in table.rows:
         for at in below:
             if text := _text(row[at]).strip():

@@ -99,7 +99,8 @@ def test_status_breaks_no_number_or_word_on_a_narrow_terminal(cluster, raftctl, 
     shown = raftctl("status").out
     assert max(map(len, shown.splitlines())) <= width
     note_words = {"node", "3:", "(columns", "left", "out:", "and"}
-    assert {word.strip(",)") for word in shown.split()} - note_words <= {word.strip(",)") for word in words}
+    note_words |= {"to", "see", "them", "widen", "the", "terminal", "or", "pipe", "cat"}
+    assert {word.strip(",;)") for word in shown.split()} - note_words <= {word.strip(",;)") for word in words}
     assert {"NODE", "STATE", "LAG", "4139", "unreachable"} <= set(shown.split())
 
 

@@ -64,6 +64,7 @@ def test_a_terminal_that_is_too_narrow_loses_columns_by_their_rank_and_never_bre
     assert columns.split() == lines[0].split()
     assert {"413900", "413901"} <= set(shown.split())
     assert ("columns left out" in " ".join(shown.split())) is ("PURGED" not in columns)
+    assert ("pipe to cat" in " ".join(shown.split())) is ("PURGED" not in columns)
     assert max(map(len, lines[:3])) <= width
 
 
