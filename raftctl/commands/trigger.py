@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated
 
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action, LeftOut
@@ -24,8 +24,6 @@ from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import is_interactive
 from raftctl.session import Session
-
-_HOW_TO_PURGE: Final = Advice("give the index of the last entry to delete", "or", Command("purge-log", upto="snapshot"))
 
 
 def elect(
@@ -52,7 +50,8 @@ def elect(
     chosen = node or by_default(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         others = observed.up_without(chosen)
-        hint = Advice("to elect another voter", Command("trigger elect", node=others[0], force=True)) if others else ""
+        other = _again(session, Command("trigger elect", node=others[0], force=True)) if others else None
+        hint = Advice("to elect another voter", other) if other else ""
         session.output.warn(f"node {chosen} is already the leader, so no election is started", hint)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
@@ -101,7 +100,8 @@ def purge_log(
     This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary. You can leave
     out the word --upto before the index.
     """
-    upto, node = _limit_and_node(session, word, upto, node)
+    example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
+    upto, node = _limit_and_node(session, word, upto, node, example)
     index = None if upto == "snapshot" else int(upto)
     offers = is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)
@@ -116,17 +116,20 @@ def purge_log(
         _note_kept_space(session, observed, actions, is_default=node is None and not everywhere)
 
 
-def _limit_and_node(session: Session, word: str | None, upto: str | None, node: int | None) -> tuple[str, int | None]:
+def _limit_and_node(
+    session: Session, word: str | None, upto: str | None, node: int | None, example: Command
+) -> tuple[str, int | None]:
     """Return the values of `--upto` and `--node`. A bare word is the limit, or the node if `--upto` is given too."""
     if upto is None:
         if session.settings.engine is Engine.ETCD:
             raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
+        hint = Advice("give the index of the last entry to delete", "or", _again(session, example))
         if word is None:
-            raise usage("missing option --upto", _HOW_TO_PURGE)
+            raise usage("missing option --upto", hint)
         try:
             return _upto(word), node
         except ValueError as error:
-            raise usage(f"invalid index: {error}", _HOW_TO_PURGE) from error
+            raise usage(f"invalid index: {error}", hint) from error
     if word is None:
         return upto, node
     named = session.node_id(word)
@@ -165,6 +168,11 @@ def allow_next_revert(
     perform(session, [triggers.allow_next_revert(session, observed, to, allow=allow, ttl_s=ttl_s)])
 
 
+def _again(session: Session, command: Command) -> Command:
+    """Return a variant of the typed command for a hint. The variant of a dry run is a dry run too."""
+    return command.with_options(dry_run=session.flags.dry_run)
+
+
 def _perform_on_all(
     session: Session, observed: Observation, actions: Sequence[Action], later: Command, *, strict: bool = False
 ) -> None:
@@ -173,6 +181,7 @@ def _perform_on_all(
     A rule that fails on a node that is up refuses the whole command, because its hint can be followed at once. With
     `strict`, so does a rule that fails on any node.
     """
+    later = _again(session, later)
     chosen = {one.node for one in actions}
     left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
     absent = [one for one in actions if one.node is not None and not observed.is_up(one.node)]

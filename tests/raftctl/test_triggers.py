@@ -275,7 +275,7 @@ def test_all_reports_the_omitted_node_to_scripts_too(without_3, raftctl, line):
 @pytest.mark.parametrize("reading", ["{} --dry-run", "explain {}"])
 def test_a_plan_for_all_warns_of_the_node_that_would_be_left_out(without_3, raftctl, line, reading):
     result = raftctl(reading.format(f"{line} --all"))
-    assert f"raftctl {LATER[line]}" in result.err
+    assert f"raftctl {LATER[line]}".replace("--node", "--dry-run --node") in result.err
     assert [] == without_3.mutations
 
 

@@ -137,3 +137,16 @@ def test_a_lone_node_that_cannot_start_is_not_advised_to_rejoin(cluster, raftctl
     cluster.nodes[1].update(state="shutdown", membership={"nodes": {}}, alarms=[alarm])
     printed = raftctl(f"doctor -e {url(1)}", code=11).out
     assert ("raft-engine inspect" in printed, "rejoin-node" in printed) == (True, False)
+
+
+@pytest.mark.parametrize("index", ["", "many"])
+@pytest.mark.parametrize("options", ["--node 2 --dry-run", "--all --strict --snapshot"])
+def test_the_hint_for_a_missing_index_keeps_the_other_options(cluster, raftctl, index, options):
+    error = raftctl(f"purge-log {index} {options} -o json", code=2).error
+    assert error["hint"].endswith(f"raftctl purge-log --upto snapshot {options}")
+
+
+@pytest.mark.parametrize("line", ["purge-log snapshot --all", "snapshot --all", "elect --node 1"])
+def test_a_dry_run_suggests_its_variants_as_dry_runs(cluster, raftctl, line):
+    cluster.down[3] = REFUSED
+    assert "--dry-run" in raftctl(f"{line} --dry-run -o json", code=None).document["warnings"][0]
