@@ -91,6 +91,10 @@ def sandbox_of(entry: ContextEntry | None) -> Path | None:
     return path_of(entry.sandbox, "sandbox", config_path().parent)
 
 
+class HungProcessError(CtlError):
+    """A node does not answer, and starting it has done nothing, because its process was running."""
+
+
 class Sandbox:
     """The nodes in one directory."""
 
@@ -302,6 +306,13 @@ class Sandbox:
                 raise CtlError(
                     "unreachable", f"node {number} has exited: {last_line}", hint=f"its log is {self.log_path(number)}"
                 )
+
+    def hung(self, number: int) -> HungProcessError:
+        """Return the error for a silent node whose process did not have to be started."""
+        stop = Command("dev stop", number, dir=None if self.directory == sandbox_path(None) else self.directory)
+        hint = Advice("stop it", stop, "then repeat this command", f"its log is {self.log_path(number)}")
+        message = f"the process of node {number} is already running, but does not answer"
+        return HungProcessError("not_observed", message, hint=hint)
 
     def is_listening(self, number: int) -> bool:
         """Return whether the node's own process listens at its port. Another cluster may answer at the same address."""

@@ -9,7 +9,7 @@ from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN
-from raftctl.checks.recovery_advice import for_older_copy, must_retire, no_leader, to_restore_quorum
+from raftctl.checks.recovery_advice import IF_LOST, for_older_copy, has_lost_vote, must_retire, no_leader, to_restore_quorum
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
@@ -175,6 +175,7 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
     hint: Hint = to_restore_quorum(observed, without=target)
     if count <= 2:
         hint = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
+        hint = Advice(hint, IF_LOST if has_lost_vote(observed, target) else "")
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
 
 

@@ -30,6 +30,7 @@ FOR_SILENT_LEADER: Final = Advice(
     "if the leader has just failed, the other voters elect a new one by themselves",
     "if this persists, the node is still the leader, and only its endpoint is unreachable from here",
 )
+IF_LOST: Final = Advice("if that directory is lost", Command("recover plan", REPORT))
 TO_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
@@ -193,6 +194,12 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
         return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}")
     start = "start or restart its process with its old data directory"
     return _or_readmit(observed, node, start, "only if that directory is lost, start the node with an empty one")
+
+
+def for_needed_voter(observed: Observation, node: int, *, is_local: bool) -> Advice:
+    """Return advice for a voter that is down, and without which there is no quorum."""
+    start = Command("dev start", node) if is_local else site_among(observed.statuses, node).service("start")
+    return Advice(f"there is no quorum without node {node}", "first start it with its old data directory", start, IF_LOST)
 
 
 def voters_up(observed: Observation) -> str:

@@ -95,7 +95,8 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
         return _space(True, measured, needed)
     missing = needed - free
     hint = _to_free(target.node_id, missing)
-    if old_bytes and not discards:
+    is_worth_discarding = 10 * old_bytes >= missing  # it frees at least a tenth of what is missing
+    if is_worth_discarding and not discards:
         hint = Advice(hint, _to_discard(target.node_id, missing - old_bytes))
     return _space(False, measured, needed, hint)
 

@@ -281,7 +281,9 @@ def why_unfit(observed: Observation, report: NodeReport) -> str:
         if report.is_misplaced:
             return report.silence
         return f"{'was not polled' if report.is_unknown else 'does not answer'} ({report.why_no_status})"
-    if status.stopped or status.fatal is not None:
+    if status.fatal is not None:
+        return f"has a stopped engine ({status.fatal})"
+    if status.stopped:
         return "has a stopped engine"
     if status.has_alarm("disk_stalled"):
         return "has a stalled disk"

@@ -190,14 +190,16 @@ def start(session: Session, node: _Nodes, directory: DirOption = None) -> None:
             for number in numbers:
                 sandbox.start(number)
             for number in numbers:
-                _wait_for_answer(session, sandbox, client, number)
+                _wait_for_answer(session, sandbox, client, number, was_running=number not in changed)
     _show_nodes(session, sandbox, numbers, "started", changed)
 
 
-def _wait_for_answer(session: Session, sandbox: Sandbox, client: ClusterClient, number: int) -> None:
+def _wait_for_answer(session: Session, sandbox: Sandbox, client: ClusterClient, number: int, *, was_running: bool) -> None:
     while not (sandbox.is_listening(number) and client.observe().status(number)):
         sandbox.check_alive([number])
         if not session.deadline.again():
+            if was_running:
+                raise sandbox.hung(number)
             raise CtlError("not_observed", f"node {number} does not answer", hint=f"see {sandbox.log_path(number)}")
 
 

@@ -22,13 +22,14 @@ from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, EngineCommand
-from raftctl.checks.findings import LockHolder
-from raftctl.checks.recovery_advice import has_lost_vote
+from raftctl.checks.findings import Finding, LockHolder
+from raftctl.checks.recovery_advice import for_needed_voter, has_lost_vote
 from raftctl.checks.rejoin_rules import rules_to_start
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
+from raftctl.local_cluster import HungProcessError
 from raftctl.output.prompt import Tier, is_interactive
 from raftctl.runbook import runner
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams, RejoinState
@@ -135,7 +136,7 @@ class _StartFirst(Rejoin):
         node = self._target
         return Plan(
             what=f"start node {node} of cluster {observed.cluster} in order to rejoin it",
-            findings=[*rules_to_start(observed, node, lock_holder), SOURCE_AGREES],
+            findings=[*self._start_rules(observed, lock_holder), SOURCE_AGREES],
             state=RejoinState(cluster=observed.cluster),
             # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
             tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,
@@ -144,6 +145,16 @@ class _StartFirst(Rejoin):
                 "plan the rebuild: wipe the node if it has its vote, or else admit it with a new incarnation",
             ],
         )
+
+    def _start_rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+        """Return the rules. They advise only on the other voters, so add advice if the quorum lacks just this node."""
+        node = self._target
+        rules = rules_to_start(observed, node, lock_holder)
+        missing = [voter for voter in observed.membership.voters if not observed.is_up(voter)]
+        if missing != [node] or not observed.quorum.is_lost:
+            return rules
+        hint = for_needed_voter(observed, node, is_local=self.params.driver == "local")
+        return [replace(one, hint=hint) if one.rule == "one-leader" and one.verdict.refuses else one for one in rules]
 
     def _driver(self, run: Run) -> Driver:
         """Return a driver that need not be able to wipe. A dry run checks it."""
@@ -161,6 +172,8 @@ class _StartFirst(Rejoin):
         with session.deadline.paused():
             try:
                 driver.start()
+            except HungProcessError as error:
+                raise CtlError("refused", error.message, hint=error.hint, rule_ids=["identity"]) from error
             except CtlError as error:
                 if status_if_up(session.client, node) is None:  # a process with a stopped engine can be rebuilt
                     stopped = run.site_of(node).fit(EngineCommand("serve", stopped=True, config="node.toml"))

@@ -42,7 +42,18 @@ def test_a_wrong_node_stops_nothing(raftctl, running, node, code):
 
 def test_a_node_that_does_not_answer_is_not_reported_as_started(cluster, raftctl, running):
     cluster.down[3] = REFUSED
-    assert "n3/node.log" in raftctl("dev start 3 --timeout 1s", code=7).err
+    running.remove(3)
+    printed = raftctl("dev start 3 --timeout 1s", code=7).err
+    assert ("n3/node.log" in printed, "already running" in printed) == (True, False)
+
+
+@pytest.mark.parametrize(("line", "code"), [("dev start 3", 7), ("rejoin-node 3 --driver local --yes --confirm demo", 5)])
+def test_a_frozen_node_must_be_stopped_first(cluster, raftctl, running, tmp_path, line, code):
+    raftctl.config.write_text(raftctl.config.read_text("utf-8") + f'sandbox = "{tmp_path}/dev"\n', "utf-8")
+    cluster.down[3] = REFUSED
+    error = raftctl(f"{line} --timeout 1s -o json", code=code).error
+    assert "already running" in error["message"]
+    assert error["hint_commands"] == [["raftctl", "dev", "stop", "3"]]
 
 
 @pytest.mark.parametrize("line", ["dev up", "dev start 3"])

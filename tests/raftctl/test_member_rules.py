@@ -321,6 +321,8 @@ def test_data_that_is_kept_does_not_count_as_free_space():
         "little is missing": (lacking(7), False, "free 7 B on node 3", DISCARD),
         "discarding is just enough": (lacking(OLD_FILE), False, "or give up", DISCARD),
         "discarding is not enough": (lacking(OLD_FILE + 7), False, "or free only 7 B, and give up", DISCARD),
+        "discarding saves a tenth": (lacking(70, {"kv": STORE | {"file_bytes": 7}}), False, "only 63 B", DISCARD),
+        "discarding saves too little": (lacking(71, {"kv": STORE | {"file_bytes": 7}}), False, "free 71 B", []),
         "the run discards already": (lacking(OLD_FILE + 7), True, "free 7 B on node 3", []),
         "its release cannot discard": (lacking(7, {"version": "0.4.0"}), False, "free 7 B on node 3", []),
     },
@@ -389,3 +391,8 @@ def test_only_a_cluster_of_two_needs_the_old_directory_for_a_quorum(voters, word
 @pytest.mark.parametrize(("silent", "ending"), [([3], "without node 3"), ([2, 3], "(node 2 does not answer)")])
 def test_the_other_voters_that_are_away_are_named(silent, ending):
     assert voters_up_without(poll(silent=silent), 3).endswith(ending)
+
+
+@pytest.mark.parametrize(("own", "advised"), [({}, []), (BLANK, ["recover plan REPORT"])])
+def test_two_voters_are_told_of_a_recovery_only_for_a_lost_directory(own, advised):
+    assert commands(quorum_without_target(poll(2, own={2: own}), 2)) == advised

@@ -11,6 +11,7 @@ from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, for_node
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import CommandDriver
 from raftctl.runbook.journal import read_runs
+from tests.messages import mentions
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 from tests.raftctl.killing import dies, expire
 from tests.raftctl.rejoin_cluster import LINE, WELL, RejoinCluster
@@ -178,3 +179,15 @@ def test_a_resume_does_not_reuse_the_digest_of_the_transfer(cluster, raftctl, ki
     cluster.nodes[3].update(snapshot=log_id(50), purged=log_id(50))
     killer.go_on("resume")
     assert cluster.levers()[-1] == "/v1/barrier"
+
+
+@pytest.mark.parametrize(("is_empty", "step"), [(False, "first start it"), (True, "restore the data directory")])
+def test_the_second_of_two_voters_is_told_how_to_restore_the_quorum(cluster, raftctl, clock, is_down, is_empty, step):
+    if is_empty:
+        cluster.command("start", 3, {})
+        cluster.lose(3)
+    cluster.lead(None)
+    for node in (1, 2):
+        cluster.nodes[node]["membership"].update(configs=[[1, 3]], learners=[2])
+    hint = raftctl("rejoin-node 3 --dry-run", code=5).err.partition("hint:")[2]
+    assert mentions(hint, "quorum", step, "raftctl recover plan")

@@ -470,6 +470,7 @@ def test_an_effect_is_seen_once_the_node_has_reached_the_goal(name, short, reach
     ("given", "words"),
     [
         (STOPPED, "node 3 has a stopped engine"),
+        (STOPPED | {"fatal": "no space left"}, "node 3 has a stopped engine (no space left)"),
         (SILENT, "does not answer (connection refused)"),
         (None, "does not answer (no answer)"),
         (NodeError(NO_TIME, "too late"), "not polled (too late)"),

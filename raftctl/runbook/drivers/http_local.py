@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from raftctl.errors import CtlError, ignoring
 from raftctl.local_cluster import Sandbox
-from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder, status_if_up
 from raftctl.runbook.framework import Run
 
 T = TypeVar("T")
@@ -98,9 +98,11 @@ class LocalDriver(Driver):
         self._sandbox.restore(self.node, Path(retired).name)
 
     def start(self) -> None:
-        self._sandbox.start(self.node)
+        was_running = not self._sandbox.start(self.node)
         again = self.run.poll(self.limit_s)
         while not self._is_up():
             self._sandbox.check_alive([self.node])
             if not again():
+                if was_running and status_if_up(self.run.client, self.node) is None:
+                    raise self._sandbox.hung(self.node)
                 raise CtlError("not_observed", f"the process of node {self.node} was started, but does not answer")
