@@ -85,7 +85,9 @@ def test_every_command_takes_its_node_in_the_same_ways(raftctl, monkeypatch, pat
     node = next(filter(is_node, parameters(path)))
     others = [one for one in parameters(path) if one is not node]
     line = [path, *(word for one in others if one.required for word in (*option_name(one), "7"))]
-    forms = [[*option_name(node), "2"], ["--node", "2"], *([["2"]] if all(map(option_name, others)) else [])]
+    forms = [[*option_name(node), "2"], ["--node", "2"]]
+    if all(map(option_name, others)) and not path.endswith("purge-log"):  # test_triggers.py has the bare word of a purge
+        forms.append(["2"])
     for form in forms:
         raftctl(*line, "-q", *form, "--yes")
     assert calls == [calls[0]] * len(forms)

@@ -38,6 +38,7 @@ static ssize_t noted_pwrite(int file, const void *data, size_t size, off_t offse
 #define eventfd_write(event, value) (dprintf(RECORD, "report\n"), eventfd_write(event, value))
 """
 SYNC = "    while (fdatasync(write.file) < 0) {\n        if (errno != EINTR) return errno;\n    }\n"
+TIMING = "    self->took_ms = now_ms() - begun_ms;\n"
 REPORT = "    if (atomic_exchange(&self->state, DURABLE) == SIGNALS && eventfd_write(self->event, 1) < 0) return errno;\n"
 SEAL = "    write_all(write.file, write.seal, write.seal_bytes, write.offset + write.data_bytes);\n"
 
@@ -111,5 +112,5 @@ async def test_the_recording_appender_does_not_stay_for_other_tests(tmp_path):
     "steps", [REPORT + SYNC, REPORT, SEAL + SYNC + REPORT], ids=["report before sync", "no sync", "seal before sync"]
 )
 async def test_another_order_is_noticed(tmp_path, monkeypatch, steps):
-    source = SOURCE.replace(SYNC + REPORT, steps)
+    source = SOURCE.replace(SYNC + TIMING + REPORT, TIMING + steps)
     assert await calls_of_c(source, tmp_path / "c", monkeypatch) != calls_of_python(tmp_path / "python", monkeypatch)
