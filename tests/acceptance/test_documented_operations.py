@@ -36,7 +36,7 @@ FOLLOWED = {
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade node by node"),
     ],
-    "rejoin.md": ["rejoin-node", "Retired data", "Automatic repairs", "On a timer"],
+    "rejoin.md": ["rejoin-node", "Retired data", "Empty a node by hand", "Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],
     "observing.md": [STATUS, DOCTOR, EXPLAIN, WATCH, HISTORY, DIGEST, "Prometheus", "Dashboard"],
     "troubleshooting.md": ["inspect"],
@@ -47,7 +47,7 @@ FOLLOWED = {
 }
 """The sections on colleagues, rotation, moving, upgrades and timers are followed in test_documented_setup.py.
 
-Those on reboots, repairs, Prometheus and the dashboard are not typed here.
+test_documented_start.py empties a node by hand. The sections on reboots, repairs, Prometheus and the dashboard are not typed here.
 """
 _numbers = itertools.count()
 
