@@ -775,6 +775,10 @@ class DiskStore(KeyValueStore, SendsFile):
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""
         self._reserved_file.expire()
         if not (held_bytes := database.wal.held.size):
+            is_nearly_full = self.changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
+            if is_nearly_full and database.wal.size():
+                with database.list_reader.lock:  # a list that holds no frame still prevents the truncation
+                    database.shrink()
             return
         if (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
             why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"

@@ -60,6 +60,31 @@ def test_no_page_is_moved_while_frames_are_held(tmp_path):
         assert database.free_pages == before > 0
 
 
+def test_lists_do_not_let_the_write_ahead_log_grow_on_a_nearly_full_disk(tmp_path, monkeypatch):
+    checkpoint, commit = Database._checkpoint, Database.write
+    sizes = []
+
+    def checkpoint_beside_a_list(database, mode):
+        with database.list_reader.transaction() as connection:
+            connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()
+            return checkpoint(database, mode)
+
+    def commit_beside_a_list(database, *arguments):
+        sizes.append(database.wal.size())
+        with monkeypatch.context() as patch:
+            patch.setattr(Database, "_checkpoint", checkpoint_beside_a_list)
+            commit(database, *arguments)
+
+    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(DiskStore, "_free_bytes", lambda _: MIB)
+    with closing(DiskStore(tmp_path)) as store:
+        monkeypatch.setattr(Database, "write", commit_beside_a_list)
+        for key in (b"a", b"b", b"c"):
+            Log(store).operate(Put(key, b"value"))
+            store.flush()
+    assert {*sizes[1:]} == {0}
+
+
 def test_an_idle_store_goes_on_shrinking_after_a_restart(tmp_path):
     with_free_pages(tmp_path, 600)
     with closing(DiskStore(tmp_path)) as store:
