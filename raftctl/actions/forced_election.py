@@ -78,7 +78,6 @@ def _await_catch_up(session: Session, observed: Observation, node: int) -> Obser
     if not behind:
         return observed
     session.output.note(f"{behind}; the election follows when it has caught up")
-    is_default = session.settings.timeout_s(math.inf) == math.inf
     best = _progress(observed, node)
     with session.output.progress() as bar:
         while behind := why_catching_up(observed, node):
@@ -89,7 +88,7 @@ def _await_catch_up(session: Session, observed: Observation, node: int) -> Obser
                 raise CtlError("target_lagging", message, hint=hint)
             observed = session.observe(full_timeout_for=[node], last=observed)
             reached = tuple(map(max, best, _progress(observed, node)))
-            if is_default and reached != best:
+            if not session.has_timeout and reached != best:
                 session.deadline.restart()
             best = reached
         bar.finish()
