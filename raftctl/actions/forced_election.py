@@ -6,7 +6,6 @@ meantime. In a handover, the leader holds writes until the node has every entry 
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 from msgspec.structs import replace
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from raftctl.actions.action import expectation, wait_s
 from raftctl.advice import Advice, see
 from raftctl.checks.trigger_rules import has_working_leader, lacks_committed_entries, why_catching_up
+from raftctl.cluster.headway import Headway
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, ExitCode
@@ -78,7 +78,7 @@ def _await_catch_up(session: Session, observed: Observation, node: int) -> Obser
     if not behind:
         return observed
     session.output.note(f"{behind}; the election follows when it has caught up")
-    best = _progress(observed, node)
+    headway = Headway()
     with session.output.progress() as bar:
         while behind := why_catching_up(observed, node):
             show_catch_up(bar, observed, node)
@@ -87,16 +87,7 @@ def _await_catch_up(session: Session, observed: Observation, node: int) -> Obser
                 hint = Advice("repeat the command when the node has caught up", see("doctor"))
                 raise CtlError("target_lagging", message, hint=hint)
             observed = session.observe(full_timeout_for=[node], last=observed)
-            reached = tuple(map(max, best, _progress(observed, node)))
-            if not session.has_timeout and reached != best:
+            if headway.note(observed, node) and not session.has_timeout:
                 session.deadline.restart()
-            best = reached
         bar.finish()
     return observed
-
-
-def _progress(observed: Observation, node: int) -> tuple[float, ...]:
-    """Return values that grow while a node gets closer. A node that only keeps its distance would be awaited for ever."""
-    _matching, sent_bytes, _applied, installed_bytes = observed.progress(node)
-    lag = observed.lag(node)
-    return sent_bytes, installed_bytes, -math.inf if lag is None else -lag

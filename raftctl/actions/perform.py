@@ -6,7 +6,6 @@ reply is lost, the cluster is polled until the effect is observed or `--timeout`
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Final, TypeVar
@@ -255,7 +254,6 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
     """
     last = ""
     left = list(waiting)
-    is_default = session.settings.timeout_s(math.inf) == math.inf
     while left and not session.deadline.is_over:
         observed = session.client.observe(full_timeout_for=[one.action.node for one in left if one.action.node is not None])
         for one in tuple(left):
@@ -267,7 +265,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
             show_catch_up(bar, observed, left[0].action.catches_up or 0)
         elif bar is not None:
             bar.finish()
-        if is_default and any(one.action.works(observed) for one in left):
+        if not session.has_timeout and any(one.action.works(observed) for one in left):
             session.deadline.restart()
         is_cut_short = session.deadline.is_over or any(node.is_unknown for node in observed.nodes)
         if observed.statuses and not (last and is_cut_short):

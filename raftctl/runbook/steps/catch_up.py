@@ -12,6 +12,7 @@ from typing import Final, Protocol
 import msgspec
 
 from raftctl.advice import Advice, Command
+from raftctl.cluster.headway import Headway
 from raftctl.cluster.models import LogId, Replication, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
@@ -54,9 +55,8 @@ class Limit(Protocol):
 class Watch:
     """The progress so far, and when to give up.
 
-    The operator's `--timeout` counts from the start. The default counts from the moment at which the node last got
-    further than ever before. So the default ends no transfer that is merely slow. It does end one that starts over
-    again and again, and the wait for a node that writers outrun.
+    The operator's `--timeout` counts from the start. The default counts from the node's last `Headway`, so the default
+    ends no transfer that is merely slow.
     """
 
     def __init__(self, limit: Limit) -> None:
@@ -64,7 +64,7 @@ class Watch:
         self.begun = time.monotonic()
         self.moved_at = self.begun
         self._gained_at = self.begun
-        self._furthest: dict[str, float] = {}
+        self._headway = Headway()
         self.progress: tuple[int, ...] = ()
         self.snapshot_bytes = 0
         self.rearmed = 0
@@ -77,10 +77,8 @@ class Watch:
         if progress != self.progress:
             self.progress = progress
             self.moved_at = time.monotonic()
-        for phase, position in _positions(observed, node).items():
-            if position > self._furthest.get(phase, -math.inf):
-                self._furthest[phase] = position
-                self._gained_at = time.monotonic()
+        if self._headway.note(observed, node):
+            self._gained_at = time.monotonic()
 
     def result(self, replication: Replication | None, until: LogId) -> CatchUp:
         lag = replication.lag if replication is not None else 0
@@ -105,22 +103,6 @@ class Watch:
         if time.monotonic() - self._gained_at >= limit_s:
             return f"it receives data, but has come no closer to the leader for {human_seconds(limit_s)}"
         return ""
-
-
-def _positions(observed: Observation, node: int) -> dict[str, float]:
-    """Return how far a node is in each phase of a catch-up that it has begun. A higher number is closer to the end."""
-    found: dict[str, float] = {}
-    replication = observed.replication(node)
-    if replication is not None and replication.snapshot_size_bytes:
-        found["sent"] = replication.snapshot_sent_bytes / replication.snapshot_size_bytes
-    status = observed.status(node)
-    if status is None:
-        return found
-    if status.restoring is not None and status.restoring.size_bytes:
-        found["installed"] = status.restoring.restored_bytes / status.restoring.size_bytes
-    if index_of(status.applied) and observed.leader is not None:
-        found["applied"] = index_of(status.applied) - index_of(observed.leader.last_log)
-    return found
 
 
 def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit: Limit) -> CatchUp:
