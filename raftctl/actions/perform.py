@@ -81,45 +81,62 @@ def _judged(session: Session, plans: Sequence[P]) -> list[P]:
     return [msgspec.structs.replace(plan, findings=with_overrides(plan.findings, session.flags.override)) for plan in plans]
 
 
-def perform(
-    session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut] = (), later: Command | None = None
-) -> None:
-    """Carry out all actions and print the results. All requests are sent before any effect is
-    awaited.
-
-    For each node that is left out, a warning is printed first and the result has a row. The exit code is then
-    10.
-
-    Args:
-        later: The command to repeat for one node, without `--node`. If it is given, a node that turns out to be
-            unfit is left out too, unless no node is served.
+def perform(session: Session, actions: Sequence[Action]) -> None:
+    """Carry out all actions and print the results. All requests are sent before any effect is awaited.
 
     Raises:
         CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
     """
+    if not _goes_ahead(session, actions):
+        return
+    outcome = _Outcome()
+    try:
+        _do(session, actions, outcome)
+    finally:
+        _show_results(session, actions, outcome.results, [])
+
+
+def perform_on_fit(
+    session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut], later: Command, *, strict: bool
+) -> None:
+    """Carry out one action on each fit node. Any other node gets a warning and a row, and the exit code is then 10.
+
+    Args:
+        left_out: The nodes that are known to be unfit.
+        later: The command to repeat for one node, without `--node`.
+        strict: Whether to stop at a node that turns out to be unfit.
+
+    Raises:
+        CtlError: As for `perform`; or the first node's error if no node was served.
+    """
     for one in left_out:
         _warn_of_skipped(session, one)
+    if not _goes_ahead(session, actions):
+        return
+    outcome = _Outcome(skips=frozenset() if strict else _OF_ONE_NODE)
+    try:
+        _do(session, actions, outcome)
+    finally:
+        failed = [
+            LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))
+            for node, error in outcome.unfit.items()
+        ]
+        if outcome.results:
+            for one in failed:
+                _warn_of_skipped(session, one)
+        _show_results(session, actions, outcome.results, [*left_out, *failed])
+    if failed and not outcome.results:
+        raise outcome.unfit[failed[0].node]
+    if left_out or failed:
+        session.exit_code = ExitCode.DEGRADED
+
+
+def _goes_ahead(session: Session, actions: Sequence[Action]) -> bool:
+    """Return whether to carry out the actions. `explain` and a dry run only show them."""
     if session.explains:
         explain_actions(session, _judged(session, actions))
-        return
-    if not approve(session, *actions):
-        return
-    results: list[ActionReply] = []
-    unfit: dict[int, CtlError] = {}
-    try:
-        _do(session, actions, results, None if later is None else unfit)
-    finally:
-        if results and later is not None:
-            for node, error in unfit.items():
-                left_out = [*left_out, LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))]
-                _warn_of_skipped(session, left_out[-1])
-        if results:
-            not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
-            _show_results(session, actions, results, not_done)
-    if unfit and not results:
-        raise next(iter(unfit.values()))
-    if left_out:
-        session.exit_code = ExitCode.DEGRADED
+        return False
+    return approve(session, *actions)
 
 
 def _warn_of_skipped(session: Session, one: LeftOut) -> None:
@@ -132,18 +149,16 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
     Raises:
         CtlError: The first step that was refused or not observed; the results of earlier steps are printed.
     """
-    if session.explains:
-        perform(session, [whole])
-    elif approve(session, whole):
-        results: list[ActionReply] = []
-        try:
-            for plan_step in steps:
-                action = plan_step()
-                enforce(action.findings, action.what)
-                _do(session, [action], results)
-        finally:
-            if results:
-                _show_results(session, [whole], results, [])
+    if not _goes_ahead(session, [whole]):
+        return
+    outcome = _Outcome()
+    try:
+        for plan_step in steps:
+            action = plan_step()
+            enforce(action.findings, action.what)
+            _do(session, [action], outcome)
+    finally:
+        _show_results(session, [whole], outcome.results, [])
 
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
@@ -194,29 +209,39 @@ class _Sent(msgspec.Struct, frozen=True):
     how: str
 
 
-def _do(
-    session: Session, actions: Sequence[Action], results: list[ActionReply], unfit: dict[int, CtlError] | None = None
-) -> None:
-    """Carry out the actions, and add each observed result to `results`.
+class _Outcome(msgspec.Struct):
+    """What has become of some actions so far.
 
-    Args:
-        unfit: If given, it collects the errors that concern only one node, and the other nodes are still served.
+    Attributes:
+        skips: The errors after which the other nodes are still served.
+        unfit: The nodes that had such an error.
+        results: The effects that were observed.
+    """
+
+    skips: frozenset[ExitCode] = frozenset()
+    unfit: dict[int, CtlError] = {}
+    results: list[ActionReply] = []
+
+
+def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
+    """Carry out the actions, and add to `outcome`.
 
     Raises:
         CtlError: The first action that was refused or not observed.
     """
     if first := [action.first for action in actions if action.first is not None]:
-        _do(session, first, [], unfit)
+        _do(session, first, _Outcome(outcome.skips, outcome.unfit))  # their results are not shown
+    results = outcome.results
     waiting: list[_Sent] = []
     refused: CtlError | None = None
     for action in actions:
-        if unfit and action.node in unfit:
+        if action.node in outcome.unfit:
             continue
         try:
             sent = _sent(session, action)
         except CtlError as error:
-            if unfit is not None and action.node is not None and error.exit_code in _OF_ONE_NODE:
-                unfit[action.node] = error
+            if action.node is not None and error.exit_code in outcome.skips:
+                outcome.unfit[action.node] = error
                 continue
             refused = error
             break
@@ -286,9 +311,12 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
 
 
 def _show_results(
-    session: Session, actions: Sequence[Action], results: Sequence[ActionReply], not_done: Sequence[ActionReply]
+    session: Session, actions: Sequence[Action], results: Sequence[ActionReply], left_out: Sequence[LeftOut]
 ) -> None:
-    """Print the results of the actions. `-o name` prints only the nodes at which the action succeeded."""
+    """Print the results, if there are any. `-o name` prints only the nodes at which the action succeeded."""
+    if not results:
+        return
+    not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
     order = {action.node: at for at, action in enumerate(actions)} if not not_done else {}
     rows = sorted((*results, *not_done), key=lambda row: (order.get(row.node, 0), row.node))
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]

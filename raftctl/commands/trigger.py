@@ -9,7 +9,7 @@ from typing import Annotated
 
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action, LeftOut
-from raftctl.actions.perform import by_default, perform
+from raftctl.actions.perform import by_default, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.recovery_advice import no_leader
@@ -190,7 +190,7 @@ def _perform_on_all(
         actions = [one for one in actions if one.node not in refused]
         members = observed.membership.members
         left_out += [LeftOut(node, refused[node], later.with_options(node=node)) for node in members if node in refused]
-    perform(session, actions, left_out, later=None if strict else later)
+    perform_on_fit(session, actions, left_out, later, strict=strict)
 
 
 def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
