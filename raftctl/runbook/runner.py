@@ -538,6 +538,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     left = sentences(steps_left(run, undo=undo), undo=undo) if file.next_commands else []
     plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
     notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
+    unreachable: CtlError | None = None
     try:
         if file.next_commands:
             observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
@@ -550,7 +551,8 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     except CtlError as error:
         if error.exit_code is not ExitCode.UNREACHABLE:
             raise
-        session.output.warn(f"cannot run the checks of the remaining steps: {error.message}")
+        session.output.warn("cannot run the checks of the remaining steps")
+        unreachable = error
     notes += [printable(f"the runbook runs: {command}") for command in runbook.commands(cluster)]
     steps = {
         f"steps_{end}": [one["step"] for one in file.records if one["event"] == f"step_{end}"] for end in ("begun", "done")
@@ -558,6 +560,8 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     more = {"run": file.run_id, "outcome": file.outcome, **steps}
     plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes], has_work=bool(file.next_commands))
     show_plan(session, runbook, plan, more | {"next": file.next_commands})
+    if unreachable is not None:
+        raise unreachable
     if observed is not None:
         _check_role(session, runbook, observed, what)
         _check_rest(run, plan)

@@ -74,11 +74,15 @@ def test_a_rehearsed_resume_shows_the_rules_that_refuse_it(cluster, raftctl, kil
     assert NOT_YET in fix
 
 
-def test_a_resume_is_rehearsed_while_no_node_answers(cluster, raftctl, killer):
+@pytest.mark.parametrize("verb", ["resume", "abort"])
+def test_while_no_node_answers_a_dry_run_shows_the_steps_and_fails_like_the_command(cluster, raftctl, killer, verb):
     killer.kills(REJOIN, "after node/wipe")
     killer.again()
     cluster.down.update(dict.fromkeys((1, 2, 3), REFUSED))
-    assert "cannot run the checks" in raftctl(f"runs resume {the_run().run_id} --dry-run").err
+    line = f"runs {verb} {the_run().run_id} --yes"
+    assert "cannot run the checks" in raftctl(f"{line} --dry-run", code=4).err
+    assert "wipe" in raftctl(f"{line} --dry-run -o json", code=4).data["steps_begun"]
+    raftctl(line, code=4)
 
 
 def test_a_restart_that_left_no_node_stopped_starts_anew_and_closes_the_dead_run(raftctl, killer):
