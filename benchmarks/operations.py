@@ -169,8 +169,12 @@ class Session:
         """Start the cluster, fill it and measure nothing but a rejoin."""
         with self._step("the cluster"), self._cluster:
             self.fill()
-            self._cluster.shorten_log()
-            self.rejoin()
+            self.rejoin_by_snapshot()
+
+    def rejoin_by_snapshot(self) -> None:
+        """Measure the rebuild of a follower after the log has been shortened."""
+        self._cluster.shorten_log()
+        self.rejoin()
 
     def fill(self, digits: Container[int] = range(10)) -> None:
         """Write the keys whose numbers end in `digits`: in random order, in large batches over four connections."""
