@@ -34,6 +34,8 @@ class Metrics(msgspec.Struct, frozen=True, kw_only=True):
     commit_p99_s: float | None = None
     active_peers: list[str] | None = None
     """The ids of the members to which it is connected."""
+    snapshot_attempts: dict[str, int] = {}
+    """For the id of each member to which it is sending a snapshot, the number of that attempt."""
 
 
 class CertificateInUse(msgspec.Struct, frozen=True):

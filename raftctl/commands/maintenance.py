@@ -104,7 +104,8 @@ def replace_node(
     On etcd, use --with NAME=PEER-URL. raftctl then asks you to start the new member.
     """
     if session.settings.engine is Engine.ETCD:
-        start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
+        on_etcd = EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s, has_timeout=session.has_timeout)
+        start(session, EtcdReplace(on_etcd))
         return
     with reporting(session):
         node, address = ask_member(session, new)

@@ -82,7 +82,10 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
     session.observe()  # numbers the members
     name = member_driver(session, node, driver, wipes=True)
     path = None if backup is None else str(snapshot_path(backup))
-    start(session, EtcdRejoin(EtcdRejoinParams(node=node, driver=name, timeout_s=session.timeout_s, backup=path)))
+    params = EtcdRejoinParams(
+        node=node, driver=name, timeout_s=session.timeout_s, has_timeout=session.has_timeout, backup=path
+    )
+    start(session, EtcdRejoin(params))
 
 
 def _check_known(observed: Observation, node: int) -> None:

@@ -28,7 +28,19 @@ def metrics_of(text: str, now: float) -> Metrics:
         wal_fsync_p99_s=_p99(text, "etcd_disk_wal_fsync_duration_seconds"),
         commit_p99_s=_p99(text, "etcd_disk_backend_commit_duration_seconds"),
         active_peers=[peer for peer, count in peers if count != "0"] if peers else None,
+        snapshot_attempts=_snapshot_attempts(text),
     )
+
+
+def _snapshot_attempts(text: str) -> dict[str, int]:
+    running = _by_receiver(text, "etcd_network_snapshot_send_inflights_total")
+    failed = _by_receiver(text, "etcd_network_snapshot_send_failures")
+    return {member: failed.get(member, 0) + 1 for member, count in running.items() if count}
+
+
+def _by_receiver(text: str, name: str) -> dict[str, int]:
+    found = re.findall(rf'^{name}\{{To="(\w+)"\}} (\d{{1,9}})$', text, re.MULTILINE)
+    return {member: int(count) for member, count in found}
 
 
 def _value(text: str, name: str) -> float | None:

@@ -12,6 +12,7 @@ import hashlib
 import shlex
 import tempfile
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -27,8 +28,10 @@ from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
 from raftctl.runbook.etcd.machine_report import LINE, MachineReport, Needs
+from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
+from raftctl.runbook.steps.catch_up import Limit
 from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds, printable
 
@@ -224,7 +227,7 @@ class MemberDriver:
     def _to_start(self) -> str:
         return f"start the process of {self.machine} again, with its data"
 
-    def join(self, new_id: str) -> None:
+    def join(self, new_id: str, limit: Limit) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
         machine, members, values = self.machine, self._state.initial_cluster, {"member_id": new_id}
         request = f"start node {machine.node} with an empty data directory"
@@ -240,7 +243,8 @@ class MemberDriver:
                 file.write(b"%s\n%s" % (hashlib.sha256(joining).hexdigest().encode(), joining))
                 source = Path(file.name)
             self._do("start", values, source)
-            self._until(lambda: self.answers(new_id), request, guarded=machine.is_typed)
+            wait = partial(self._until, lambda: self.answers(new_id), request, guarded=machine.is_typed)
+            while_progressing(self._run, new_id, limit, wait)
 
     def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
         """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.

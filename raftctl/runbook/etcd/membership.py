@@ -21,7 +21,9 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.machine import EtcdState
+from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import Run
+from raftctl.runbook.steps.catch_up import Limit
 from raftctl.runbook.steps.goal import reach, retry_on_leader_change
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
@@ -178,7 +180,7 @@ def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
             raise CtlError("not_observed", message, hint=f"reconnect {node_list(behind)} with the other members")
 
 
-def catch_up(run: Run, state: ExchangeState, timeout_s: float) -> tuple[int, int | None]:
+def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | None]:
     """Return the number and the lag of the new member, once it has caught up and votes."""
 
     def is_close(observed: Observation, role: Role) -> bool:
@@ -189,8 +191,11 @@ def catch_up(run: Run, state: ExchangeState, timeout_s: float) -> tuple[int, int
         if is_close(observed, Role.LEARNER):
             run.client.set_voters([number_of(run, state.is_new)], retain=False, expect=None, wait_s=0.0)
 
-    late = f"{state.name} has not caught up"
-    observed = reach(run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=timeout_s, passing=_PASSING)
+    def wait() -> Observation:
+        late = f"{state.name} has not caught up"
+        return reach(run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=limit.timeout_s, passing=_PASSING)
+
+    observed = while_progressing(run, state.new_id, limit, wait)
     return (node := number_of(run, state.is_new)), observed.lag(node)
 
 

@@ -51,6 +51,7 @@ class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
     node: int
     driver: str
     timeout_s: float
+    has_timeout: bool = True
     backup: str | None = None
 
 
@@ -251,7 +252,7 @@ class EtcdRejoin(Runbook):
             if not driver.answers(state.new_id):  # a resumed run may have started the member already
                 membership.await_listed(run, state, self.params.timeout_s)
                 self._make_ready(run)
-                driver.join(state.new_id)
+                driver.join(state.new_id, self.params)
         except CtlError as error:
             if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
                 state.start_failed, state.retired = True, ""
@@ -293,7 +294,7 @@ class EtcdRejoin(Runbook):
             driver.stop()  # the script of a static pod reports its manifest
 
     def _catch_up(self, run: Run) -> str:
-        _node, lag = membership.catch_up(run, self.state, self.params.timeout_s)
+        _node, lag = membership.catch_up(run, self.state, self.params)
         return f"node {self.node} is a voter, {lag} entries behind"
 
     def _prove(self, run: Run) -> str:

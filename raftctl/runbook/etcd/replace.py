@@ -10,6 +10,7 @@ Source: etcd's operations guide (replace a failed member).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -22,6 +23,7 @@ from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.etcd import membership
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
+from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import reach
@@ -35,6 +37,7 @@ class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
     old: int
     new: str
     timeout_s: float
+    has_timeout: bool = True
 
 
 class EtcdReplaceState(ExchangeState, kw_only=True):
@@ -122,11 +125,12 @@ class EtcdReplace(Runbook):
         run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
         late = f"{state.name} was not started in time"
-        reach(run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
+        wait = partial(reach, run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
+        while_progressing(run, state.new_id, self.params, wait)
         return f"{state.name} has started"
 
     def _catch_up(self, run: Run) -> str:
-        self.state.new_node, lag = membership.catch_up(run, self.state, self.params.timeout_s)
+        self.state.new_node, lag = membership.catch_up(run, self.state, self.params)
         return f"{self.state.name} is node {self.state.new_node}, a voter, {lag} entries behind"
 
     def _prove(self, run: Run) -> str:

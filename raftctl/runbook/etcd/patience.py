@@ -1,0 +1,58 @@
+"""Extends the default time limit for a new member of etcd while that member makes progress.
+
+A member may not answer before it has its snapshot, so the wait for its start needs this as much as the wait for its log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from raftctl.cluster.headway import Headway
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Run
+from raftctl.runbook.steps.catch_up import Limit
+
+T = TypeVar("T")
+
+SNAPSHOT_ATTEMPTS_MAX: Final = 3
+"""A transfer that has started more often than this is unlikely to end."""
+
+
+def while_progressing(run: Run, member_id: str, limit: Limit, wait: Callable[[], T]) -> T:
+    """Return the result of `wait`. Unless the operator chose the limit, wait again as long as the member makes progress.
+
+    Raises:
+        CtlError: The error of the last wait, which is `not_observed` if its time ran out.
+    """
+    headway = Headway()
+    _is_closer(run, member_id, headway)  # records the point at which the wait begins
+    while True:
+        try:
+            return wait()
+        except CtlError as error:
+            if error.code != "not_observed" or limit.has_timeout:
+                raise
+            if not (_is_closer(run, member_id, headway) or _receives_snapshot(run, member_id)):
+                raise
+        run.note("the new member makes progress; still waiting")
+
+
+def _is_closer(run: Run, member_id: str, headway: Headway) -> bool:
+    observed = run.client.observe()
+    members = run.session.etcd.listed_members()
+    return any(headway.note(observed, node) for node, member in members.items() if f"{member.id:x}" == member_id)
+
+
+def _receives_snapshot(run: Run, member_id: str) -> bool:
+    """Return whether the leader is sending the member a snapshot.
+
+    etcd does not report how much it has sent. But it ends a transfer that stalls, and counts the failure.
+    """
+    leader = run.client.observe().leader
+    try:
+        metrics = None if leader is None else run.session.etcd.metrics(leader.node_id)
+    except CtlError:
+        return False
+    attempt = None if metrics is None else metrics.snapshot_attempts.get(member_id)
+    return attempt is not None and attempt <= SNAPSHOT_ATTEMPTS_MAX
