@@ -17,7 +17,7 @@ Frame, version 1, little-endian:
 Sender and receiver are constant on a connection, so they are encoded once and compared as bytes.
 Entries are not encoded again: a record is copied from the log to the wire and to the other log.
 Messages are maps, not arrays, so that an older node ignores an unknown field. A malformed frame
-raises TransportError, and nothing of it is processed.
+raises TransportError, and none of its entries is processed.
 Source: etcd `rafthttp/message_codec.go` (length in front, bound before allocation).
 """
 
@@ -181,6 +181,21 @@ class FrameReader:
         if kind >= len(_KINDS):
             raise TransportError(f"unknown message kind {kind}")
         return _decode_body(kind, frame[HEADER_BYTES:body_end], frame[body_end:])
+
+
+def without_entries(beginning: bytearray) -> bytes | None:
+    """Return the append request that an incomplete frame begins with, as a whole frame without entries.
+
+    Its checksum still holds, because that covers neither the length nor the records. The result is None for
+    another kind of message, or if the body is incomplete.
+    """
+    if len(beginning) < HEADER_BYTES:
+        return None
+    _version, kind, _reserved, body_bytes = _TAIL.unpack_from(beginning, HEADER_BYTES - _TAIL.size)
+    body_end = HEADER_BYTES + body_bytes
+    if kind != _APPEND or len(beginning) < body_end:
+        return None
+    return LENGTH.pack(body_end) + bytes(beginning[LENGTH.size : body_end])
 
 
 def _decode_body(kind: int, body: bytes, records: bytes) -> Message:

@@ -3,6 +3,10 @@
 Frames sent within one turn of the event loop leave in one system call. A connection is closed as
 soon as more than `queue_bytes_max` is queued, so a peer that does not read costs limited memory and
 does not delay others.
+
+On a narrow link, heartbeats may wait behind one large entry for longer than an election timeout. So while
+the bytes of an append request keep arriving, the request is passed on repeatedly without its entries, and
+acts as a heartbeat. That is safe, because a request may be cut after any entry, and may arrive twice.
 Source: etcd `rafthttp/peer.go` (drop and report when the stream is full).
 """
 
@@ -18,9 +22,11 @@ from typing import Final, cast
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.forks import close_in_children
 from raft_engine.errors import TransportError
-from raft_engine.transport.codec import LENGTH
+from raft_engine.transport.codec import LENGTH, without_entries
 from raft_engine.transport.tls import end_sending
 
+SLOW_FRAME_S = 0.05
+"""How often an incomplete append request acts as a heartbeat. This is the default heartbeat interval."""
 # A dead host is detected after 5 s if data is unacknowledged, and after 1 s and 3 probes if idle.
 _USER_TIMEOUT_MS: Final = 5000
 _KEEPALIVE_S: Final = 1
@@ -50,10 +56,13 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
         self._rest = bytearray()
+        self._heartbeat_at = 0.0
         self._outgoing: list[bytes] = []
         self._outgoing_bytes = 0
         self._reason = ""
         self.is_established = False
+        self.carries_appends = False
+        """Whether the frames are a peer's requests in the format of `codec`."""
         self.host = ""
         """The address of the other side."""
         self.is_open = False
@@ -165,6 +174,8 @@ class Connection(asyncio.Protocol):
                 self.on_frame(data)  # exactly one frame, as nearly always
                 return
             taken = self._take_frames(buffer)
+            if self.carries_appends and self._rest and not taken:
+                self._pass_heartbeat()
         except TransportError as error:
             self.is_broken = True
             self.abort(str(error))
@@ -172,8 +183,16 @@ class Connection(asyncio.Protocol):
         if taken < len(buffer):
             if taken or not self._rest:
                 self._rest = bytearray(buffer[taken:])
+                self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
         elif self._rest:
             self._rest = bytearray()
+
+    def _pass_heartbeat(self) -> None:
+        """Let the incomplete frame, which has just grown, act as a heartbeat if one is due."""
+        now = self._loop.time()
+        if self.is_open and now >= self._heartbeat_at and (heartbeat := without_entries(self._rest)):
+            self._heartbeat_at = now + SLOW_FRAME_S
+            self.on_frame(heartbeat)
 
     def _take_frames(self, buffer: bytes | bytearray) -> int:
         """Pass on every whole frame; return their total size in bytes."""

@@ -292,6 +292,7 @@ class Listener:
 
             receive = functools.partial(receive, counts=counts)
         connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
+        connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
 
     def _on_forward(self, connection: Connection, hello: ForwardHello) -> None:

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 import uvloop
 
-from raft_engine.transport import dialing, forwarding, listener
+from raft_engine.transport import connection, dialing, forwarding, listener
 from raft_engine.transport.tcp import TcpTransport
 from tests.polling import DEADLINE_S
 from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder
@@ -23,8 +23,9 @@ def pytest_asyncio_loop_factories(config, item):
 
 @pytest.fixture(autouse=True)
 def _long_time_limits(monkeypatch):
-    """A pause of the process must not end a handshake. A test of a limit shortens it."""
+    """A pause of the process must not end a handshake or make a frame slow. A test of a limit shortens it."""
     for module, limit in (
+        (connection, "SLOW_FRAME_S"),
         (dialing, "CONNECT_TIMEOUT_S"),
         (dialing, "HELLO_TIMEOUT_S"),
         (forwarding, "CONNECT_TIMEOUT_S"),

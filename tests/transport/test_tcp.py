@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine.errors import TransportError
 from raft_engine.transport import dialing, listener
-from raft_engine.transport.codec import LENGTH, FrameReader, FrameWriter
+from raft_engine.transport.codec import LENGTH, FrameReader, FrameWriter, without_entries
 from raft_engine.transport.handshake import Identity, Refused, Welcome, decode_reply, encode_handshake
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.transport.tcp import TcpTransport
@@ -114,6 +114,29 @@ async def test_frames_may_come_in_any_pieces(start):
     assert [(ALICE, request(1)), (ALICE, request(2))] == [await bob_events.messages.get() for _ in range(2)]
     assert isinstance(decode_reply(await read_frame(reader)), Welcome)
     writer.close()
+
+
+@pytest.mark.parametrize(("slow_frame_s", "heartbeats"), [(0, {append_request()}), (3600, set())])
+async def test_only_a_slowly_arriving_entry_acts_as_a_heartbeat(start, monkeypatch, slow_frame_s, heartbeats):
+    monkeypatch.setattr("raft_engine.transport.connection.SLOW_FRAME_S", slow_frame_s)
+    bob, bob_events = await start(BOB)
+    reader, writer = await dial_raw(bob.listening_on, hello())
+    await read_frame(reader)
+    whole = append_request(entries=(make_entry(1, 1, 1, EntryKind.NORMAL, bytes(1_000_000)),))  # needs several reads
+    writer.write(frame(whole))
+    earlier = set()
+    while (message := (await bob_events.messages.get())[1]) != whole:
+        earlier.add(message)
+    assert heartbeats == earlier
+    writer.close()
+
+
+def test_only_the_whole_body_of_an_append_request_makes_a_heartbeat():
+    heartbeat = frame(append_request())
+    append = bytearray(frame(append_request(entries=(make_entry(1, 1, 1, EntryKind.NORMAL, b"data"),))))
+    for cut in range(len(append)):
+        assert (heartbeat if cut >= len(heartbeat) else None) == without_entries(append[:cut])
+    assert without_entries(bytearray(frame(request(1)))) is None
 
 
 async def test_what_cannot_be_sent_is_dropped_and_counted(start):
