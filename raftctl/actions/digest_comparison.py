@@ -137,6 +137,9 @@ def compare(session: Session, at: int | None) -> Comparison:
         )
     down = {node: CtlError("unreachable", f"node {node} {why}") for node in members if (why := _why_skipped(observed, node))}
     asked = [node for node in members if node not in down]
+    for node in asked:
+        if stall := observed.stall(node):
+            session.output.note(f"node {node} {stall}, so the comparison may take long; --timeout limits the wait")
 
     def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
         damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, answers)}
@@ -191,6 +194,8 @@ def _why_skipped(observed: Observation, node: int) -> str:
     report, status = observed.report(node), observed.status(node)
     if status and status.is_damaged and status.out_of_service and index_of(status.applied) < index_of(status.committed):
         return "is out of service, and has not applied its log"
+    if status and status.has_alarm("snapshot_rejected") and observed.stall(node):
+        return "is behind, and cannot install the leader's snapshot (alarm snapshot_rejected)"
     if report is not None and report.is_unknown and report.error is not None:
         return f"was not polled: {report.error.detail}"
     return "does not answer, or its engine is stopped" if node in observed.down else ""

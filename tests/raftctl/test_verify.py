@@ -68,6 +68,18 @@ def test_a_halted_node_is_not_waited_for(cluster, raftctl, halted):
     assert not [node for _, node, path, _ in cluster.requests if path == "/v1/digest" and node in halted]
 
 
+def test_a_node_without_space_for_its_snapshot_is_not_waited_for(cluster, raftctl):
+    cluster.nodes[1] |= {"stalled_members": [3], "waiting_ms": {"3": 9000}}
+    cluster.nodes[3] |= {"alarms": [{"code": "snapshot_rejected", "detail": "no space", "node": 3}]}
+    assert raftctl("verify digest -o json", code=10).data["equal"]
+    assert {node for _, node, path, _ in cluster.requests if path == "/v1/digest"} == {1, 2}
+
+
+def test_the_wait_for_a_stalled_node_is_announced(cluster, raftctl):
+    cluster.nodes[1] |= {"stalled_members": [3], "waiting_ms": {"3": 9000}}
+    assert "--timeout" in raftctl("verify digest").err
+
+
 def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
     cluster.answers("/v1/digest", at(100), method="GET", node=3)
     data = raftctl("verify digest -o json").data
