@@ -52,7 +52,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """A node whose disk has not answered for this long raises the alarm `disk_stalled`, and
     transfers its leadership to a voter whose disk works. It is not ready while entries wait for that disk.
     A leader whose log hangs suddenly hands over after a fifth of this time, or after the longest
-    election timeout if that is more.
+    election timeout if that is more. The target of a transfer has at most this long to catch up.
     """
     max_payload_entries: int = 300
     """The most entries in one append request."""

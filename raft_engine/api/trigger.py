@@ -157,7 +157,8 @@ class Trigger:
     ) -> TriggerOutcome:
         """Transfer leadership to another voter and wait until it leads.
 
-        This node continues to lead unless the target takes over within an election timeout.
+        This node continues to lead unless the target takes over in time. A target that keeps answering
+        has up to `stall_timeout_ms` to catch up, and then an election timeout and a round trip.
 
         Args:
             to: The id of the target. With None the leader chooses a voter that keeps up, and is

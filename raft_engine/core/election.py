@@ -90,6 +90,8 @@ def campaign(
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
     timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
+    if transfer:  # no rival needs to be outrun, and distant voters should not cost a second term
+        timeout += state.config.election_timeout_max_ms
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested
     state.candidate = candidate

@@ -65,6 +65,7 @@ class Transfer:
     """Leadership is being transferred to `to`; until `deadline` no write is appended."""
 
     to: PeerId
+    started_at: Millis
     deadline: Millis
     requested: bool = False
     is_named: bool = True

@@ -1,17 +1,20 @@
 """Transfers leadership, and ends the transfer if the target does not take over.
 
 Rules:
-1. The target must be another voter, remain one, be reachable and not fenced, and be close enough to
-   catch up within an election timeout. If no operator names a target, `succession` chooses one.
+1. The target must be another voter, remain one, be reachable and not fenced, and lack only a few
+   entries. If no operator names a target, `succession` chooses one.
 2. While the target catches up and campaigns, writes are held, not refused, and no read is served by
    lease.
 3. The target campaigns only when it holds every entry of the leader.
 4. Reads, and writes held when the target campaigns, wait until the new leader is known, so that
    their callers are sent to the new leader. Until then, requests at other nodes are sent to the old
    leader, which holds those requests too.
-5. If no node takes over within one election timeout, the leader serves requests again and reports
-   the failure. In this term it serves no more reads by lease, as the target may still be elected
-   without regard to leases.
+5. The target has one election timeout to catch up. A slow disk or link may need longer for the entries
+   in flight, so each answer renews that time, up to `stall_timeout_ms` in all.
+6. Once it is asked, the target has another election timeout and a round trip. A write appended while
+   its requests for votes are under way would make it lose, and its new term would depose the leader.
+7. If no node takes over in time, the leader serves requests again and reports the failure. In this
+   term it serves no more reads by lease, as the target may still be elected without regard to leases.
 Source: dissertation 3.10; openraft `engine/handler/leader_handler/`, issues 1747, 1805, 2088 for
 what must not happen.
 """
@@ -60,7 +63,7 @@ def on_transfer_requested(state: RaftState, event: TransferLeaderRequested, now:
 
 def begin_transfer(state: RaftState, leader: LeaderState, to: Progress, now: Millis, out: Outbox, *, is_named: bool) -> None:
     """Hold new writes, and ask the target to campaign if it holds every entry."""
-    leader.transfer = Transfer(to.peer, now + state.config.election_timeout_max_ms, is_named=is_named)
+    leader.transfer = Transfer(to.peer, now, now + state.config.election_timeout_max_ms, is_named=is_named)
     out.report("transfer_started", f"to node {to.peer.node_id}", to.peer.node_id)
     hand_over(state, now, out)
 
@@ -98,7 +101,7 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
 
 
 def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Ask the target to campaign once it holds every entry."""
+    """Ask the target to campaign once it holds every entry, and until then give it time."""
     leader = state.leader
     transfer = leader.transfer if leader is not None else None
     if leader is None or transfer is None or transfer.requested:
@@ -110,10 +113,18 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
         progress, transfer.to = best, best.peer
         if state.transfer_waiter is not None:
             state.transfer_waiter.to = best.peer.node_id
-    if progress is not None and progress.matching == state.log.last.index:
+    if progress is None:
+        return
+    timeout_ms = float(state.config.election_timeout_max_ms)
+    if progress.matching == state.log.last.index:
+        round_trip_ms = min(progress.round_trips_ms, default=0.0)
+        transfer.deadline = now + timeout_ms + min(round_trip_ms, timeout_ms)
         transfer.requested = True
         leader.lease_given_up = True
         out.push(SendMessage(transfer.to, TransferRequest(leader.vote, state.log.last)))
+    elif progress.heard_at is not None and progress.is_advancing(state.config, now):
+        renewed = min(progress.heard_at + timeout_ms, transfer.started_at + state.config.stall_timeout_ms)
+        transfer.deadline = max(transfer.deadline, renewed)
 
 
 def on_transfer_response(state: RaftState, sender: PeerId, response: TransferResponse, now: Millis, out: Outbox) -> None:
@@ -134,9 +145,10 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
         if progress is None or not progress.connected:
             _give_up(state, RefusalCode.TARGET_UNREACHABLE, f"node {to} can no longer be reached", now, out)
         elif now >= transfer.deadline:
-            timeout = state.config.election_timeout_max_ms
-            detail = f"node {to} did not take over within {timeout} ms; node {state.me.node_id} continues to lead"
-            _give_up(state, RefusalCode.TRANSFER_TIMED_OUT, detail, now, out)
+            waited_ms = transfer.deadline - transfer.started_at
+            detail = f"node {to} did not take over within {waited_ms:.0f} ms; node {state.me.node_id} continues to lead"
+            hint = "" if transfer.requested else f"node {to} still lacks entries: check its disk and its link, or write less"
+            _give_up(state, RefusalCode.TRANSFER_TIMED_OUT, detail, now, out, hint=hint)
     if state.handed_over is not None and now >= state.handed_over.deadline:
         forward_held_writes(state, out)
         fail_reads(state, out)
@@ -150,6 +162,7 @@ def _give_up(
     now: Millis,
     out: Outbox,
     *,
+    hint: str = "",
     extra: dict[str, object] | None = None,
 ) -> None:
     leader = state.leader
@@ -161,7 +174,7 @@ def _give_up(
     out.report("transfer_failed", why, warning=True)
     waiter, state.transfer_waiter = state.transfer_waiter, None
     if waiter is not None:
-        out.respond(waiter.ticket, Refusal(code, why, state.me.node_id, extra=extra or {}))
+        out.respond(waiter.ticket, Refusal(code, why, state.me.node_id, hint=hint, extra=extra or {}))
     held, leader.held_writes = leader.held_writes, []
     if held:
         on_writes_requested(state, held, now, out)

@@ -276,7 +276,7 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
         best = best_successor(state, leader, now)
         if best is None or not (best.connected or best.matching == state.log.last.index):
             return
-        leader.transfer = transfer = Transfer(best.peer, now + state.config.election_timeout_max_ms, is_named=False)
+        leader.transfer = transfer = Transfer(best.peer, now, now + state.config.election_timeout_max_ms, is_named=False)
         hand_over(state, now, out)
     if transfer.requested:
         to = transfer.to.node_id

@@ -59,7 +59,7 @@ def on_writes_requested(state: RaftState, writes: list[ClientWrite], now: Millis
             return
         refusal: Refusal | None = state.refuse_not_leader()
     elif leader.transfer is not None and len(leader.held_writes) + len(writes) <= state.config.api_channel_size:
-        # The transfer ends within one election timeout: the caller then gets the address of the new
+        # The transfer ends within a bounded time: the caller then gets the address of the new
         # leader, or its write is appended here.
         leader.held_writes.extend(writes)
         return

@@ -13,6 +13,7 @@ from raft_engine.core.events import (
     ShutdownRequested,
     TransferLeaderRequested,
 )
+from raft_engine.types.durations import LATEST
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import IoId, NodeId
 from raft_engine.types.messages import TransferRequest, TransferResponse, VoteRequest
@@ -27,6 +28,7 @@ from tests.core.builder import (
     entry,
     grant,
     leader,
+    leader_with_a_write,
     leads,
     members,
     mine,
@@ -267,6 +269,15 @@ def test_the_target_campaigns_at_once_and_for_real():
     ] == target().hear(2, TransferRequest(leads(3), at(3, 2)))
 
 
+def test_the_target_waits_longer_than_an_election_timeout_for_distant_voters():
+    node = target()
+    node.hear(2, TransferRequest(leads(3), at(3, 2)))
+    node.flush()
+    node.tick(400)
+    node.hear(2, grant(4))
+    assert node.state.leader is not None
+
+
 def test_the_target_refuses_without_the_leaders_last_entry():
     answer = TransferResponse(leads(3), False, "log")
     assert [SendMessage(peer(2), answer)] == target().hear(2, TransferRequest(leads(3), at(3, 3)))
@@ -328,6 +339,60 @@ def test_the_leader_serves_again_when_the_target_did_not_take_over_in_one_electi
     assert [] == outcomes(node.tick(299))
     (refusal,) = outcomes(node.tick(1))
     assert (RefusalCode.TRANSFER_TIMED_OUT, None) == (refusal.code, node.state.leader.transfer)
+
+
+def _waiting_for_a_write() -> Node:
+    """Node 2 should take over, and has not stored entry 3 yet."""
+    node = leader_with_a_write()
+    transfer(node, 2, wait_ms=60_000)
+    return node
+
+
+def _heartbeats(node: Node, for_ms: int, answered_by: tuple[int, ...] = (2, 3)) -> list:
+    """Let followers answer without storing anything. Return the outcomes of that time."""
+    found = []
+    for _ in range(for_ms // 50):
+        found += outcomes(node.tick(50))
+        for target in answered_by:
+            node.accept(target, 2)
+    return found
+
+
+def test_a_slow_target_that_answers_gets_time_to_catch_up():
+    node = _waiting_for_a_write()
+    assert [] == _heartbeats(node, 1000)
+    assert TransferRequest(MINE, mine(3)) in sent(node.accept(2, 3), 2)
+
+
+def test_answers_of_another_node_give_a_silent_target_no_time():
+    (refusal,) = _heartbeats(_waiting_for_a_write(), 300, answered_by=(3,))
+    assert RefusalCode.TRANSFER_TIMED_OUT is refusal.code
+
+
+def test_catching_up_ends_with_the_stall_timeout():
+    node = _waiting_for_a_write()
+    assert [] == _heartbeats(node, 2950)
+    (refusal,) = _heartbeats(node, 50)
+    assert (RefusalCode.TRANSFER_TIMED_OUT, True) == (refusal.code, "disk" in refusal.hint)
+
+
+def test_a_target_that_has_long_stored_nothing_gets_no_extra_time():
+    node = leader_with_a_write()
+    _heartbeats(node, 3000)
+    transfer(node, 2)
+    (refusal,) = _heartbeats(node, 300)
+    assert RefusalCode.TRANSFER_TIMED_OUT is refusal.code
+
+
+@pytest.mark.parametrize(("round_trip_ms", "wait_ms"), [(0, 300), (250, 550), (5000, 600)])
+def test_the_time_for_the_campaign_begins_when_the_target_is_asked(round_trip_ms, wait_ms):
+    node = _waiting_for_a_write()
+    _heartbeats(node, 250)
+    node.target(2).round_trips_ms.extend([round_trip_ms] * LATEST)
+    node.accept(2, 3)
+    assert [] == _heartbeats(node, wait_ms - 50)
+    (refusal,) = _heartbeats(node, 50)
+    assert RefusalCode.TRANSFER_TIMED_OUT is refusal.code
 
 
 def test_the_leader_gives_up_when_the_target_is_lost():
