@@ -137,9 +137,7 @@ def compare(session: Session, at: int | None) -> Comparison:
         )
     down = {node: CtlError("unreachable", f"node {node} {why}") for node in members if (why := _why_skipped(observed, node))}
     asked = [node for node in members if node not in down]
-    for node in asked:
-        if stall := observed.stall(node):
-            session.output.note(f"node {node} {stall}, so the comparison may take long; --timeout limits the wait")
+    _note_stalls(session, observed, asked)
 
     def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
         damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, answers)}
@@ -169,6 +167,12 @@ def compare(session: Session, at: int | None) -> Comparison:
             hint=Advice("see their positions", Command("status")),
         )
     return compared(answers, index, marked=False)
+
+
+def _note_stalls(session: Session, observed: Observation, asked: Sequence[int]) -> None:
+    for node in asked:
+        if stall := observed.stall(node):
+            session.output.note(f"node {node} {stall}, so the comparison may take long; --timeout limits the wait")
 
 
 def _damaged(session: Session, observed: Observation, answers: Answers) -> list[int]:
