@@ -23,6 +23,8 @@ class CandidateState:
     deadline: Millis
     is_requested: bool = False
     """Whether an operator has requested this election."""
+    reminded_at: Millis = 0.0
+    """When the target of a transfer last repeated its requests, to keep its voters waiting."""
     has_yielded: bool = False
     """Whether the round was prolonged, so that a rival of the same term begins the next round."""
     ask_at: Millis | None = None

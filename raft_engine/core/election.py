@@ -26,6 +26,9 @@ Rules:
    committed.
 10. Of two candidates in one term, the one with the later log, or else the lower id, begins the next
     round. Random timeouts alone do not separate candidates whose messages take as long as a timeout.
+11. While the target of a transfer stores its own vote, it repeats its requests, which restarts the timers of
+    its voters. Otherwise voters with quicker disks would elect one of themselves. It does so only for as long
+    as its disk can be expected to need, so a disk that hangs delays no election.
 A restarted leader does not resume its term: entries that it sent before they were durable here may
 exist on other nodes.
 Source: Raft paper 5.2, 5.4; dissertation 4.2.3, 9.6; openraft `engine/engine_impl.rs`.
@@ -52,6 +55,8 @@ from raft_engine.types.vote import Vote
 
 REMOVED_FACTOR = 100
 """The number of longest election timeouts between two campaigns of a removed node."""
+OWN_VOTE_WRITES = 3
+"""Storing a vote is expected to take at most this many times as long as the last write of the log."""
 FIRST_ASKS = 4
 """How often a candidate repeats its requests in the first heartbeat interval while leases cause
 refusals. Followers received the last heartbeat of a dead leader within one such interval, mostly at
@@ -117,9 +122,22 @@ def _ask(state: RaftState, candidate: CandidateState, out: Outbox) -> None:
         out.push(SendMessage(peer, request))
 
 
+def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+    """Keep the voters that have granted their votes waiting for this node's disk (rule 11)."""
+    expected_ms = min(OWN_VOTE_WRITES * state.log_took_ms, float(state.config.stall_timeout_ms))
+    due_at = max(candidate.started_at, candidate.reminded_at) + state.config.heartbeat_interval_ms
+    if due_at <= now < candidate.started_at + expected_ms:
+        candidate.reminded_at = now
+        request = VoteRequest(candidate.term, state.log.last, candidate.pre_vote, candidate.leadership_transfer)
+        for peer in sorted(candidate.granted):
+            out.push(SendMessage(peer, request))
+
+
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Start a round when the election timeout or the last round has ended."""
     candidate = state.candidate
+    if candidate is not None and candidate.leadership_transfer and state.me not in candidate.granted:
+        _remind_voters(state, candidate, now, out)
     if candidate is not None and candidate.ask_at is not None and now >= candidate.ask_at:
         candidate.ask_at = None
         candidate.refused.clear()

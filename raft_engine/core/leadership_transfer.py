@@ -152,6 +152,7 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     if state.handed_over is not None and now >= state.handed_over.deadline:
         forward_held_writes(state, out)
         fail_reads(state, out)
+    on_leader_known(state, out)  # this node may have been elected again
     expire_waiter(state, now, out)
 
 

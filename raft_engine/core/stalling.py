@@ -64,6 +64,8 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
         if state.log_waited_ms and _has_waited_long(state):
             state.log_was_slow_at = now
+        if state.flushed_io != state.flushed_io_at_tick:
+            state.log_took_ms = state.log_waited_ms
         state.flushed_io_at_tick, state.log_waited_ms = state.flushed_io, 0.0
     else:
         state.log_waited_ms += ran_ms(state, now)

@@ -187,6 +187,8 @@ class RaftState:
     log_waited_ms: Millis = 0.0
     """For how long writes have been pending while `flushed_io` has stayed at `flushed_io_at_tick`."""
     flushed_io_at_tick: int = 0
+    log_took_ms: Millis = 0.0
+    """The value of `log_waited_ms` when the log last completed a write."""
     log_was_slow_at: Millis = float("-inf")
     """When a long wait for the log has last ended (`stalling`, rule 6)."""
     apply_waited_ms: Millis = 0.0

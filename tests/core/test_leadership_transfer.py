@@ -278,6 +278,28 @@ def test_the_target_waits_longer_than_an_election_timeout_for_distant_voters():
     assert node.state.leader is not None
 
 
+@pytest.mark.parametrize(("sync_ms", "reminders"), [(0, 0), (110, 6), (2000, 59)])
+def test_the_target_keeps_its_voters_waiting_only_as_long_as_its_disk_usually_needs(sync_ms, reminders):
+    node = target()
+    node.tick(10)
+    for _ in range(sync_ms // 10):
+        node.hear(2, append(leads(3), at(3, 2), entry(3, 3)))
+        node.tick(10)
+    node.flush()
+    node.tick(10)
+    (request,) = sent(node.hear(2, TransferRequest(leads(3), node.state.log.last)), 3)
+    node.hear(3, grant(4))
+    assert [request] * reminders == sent(node.tick(4000), 3)
+
+
+def test_a_voter_that_is_reminded_does_not_campaign():
+    node = target()
+    for _ in range(10):
+        node.hear(3, ask(4, at(3, 2), transfer=True))
+        node.flush()
+        assert [] == sent(node.tick(100))
+
+
 def test_the_target_refuses_without_the_leaders_last_entry():
     answer = TransferResponse(leads(3), False, "log")
     assert [SendMessage(peer(2), answer)] == target().hear(2, TransferRequest(leads(3), at(3, 3)))
@@ -339,6 +361,15 @@ def test_the_leader_serves_again_when_the_target_did_not_take_over_in_one_electi
     assert [] == outcomes(node.tick(299))
     (refusal,) = outcomes(node.tick(1))
     assert (RefusalCode.TRANSFER_TIMED_OUT, None) == (refusal.code, node.state.leader.transfer)
+
+
+def test_the_caller_is_answered_if_the_old_leader_is_elected_again():
+    node = handing_over()
+    node.hear(2, ask(2, mine(2), transfer=True))
+    node.do(ElectRequested(node.ticket(), wait_ms=0.0, pre_vote=False))
+    node.flush()
+    node.hear(3, grant(3))
+    assert RefusalCode.ELECTION_LOST is code_of(node.tick(10))
 
 
 def _waiting_for_a_write() -> Node:
