@@ -15,6 +15,7 @@ from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.transport.replaced_cluster import Succession
+from raft_engine.types.hints import Hint
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.replaced import Replaced, merged
 
@@ -44,7 +45,11 @@ class ReplacedClusters:
         rivals = self.succession.rivals
         if not rivals:
             return ()
-        hint = "decide which cluster's writes to keep, and stop all nodes of the other cluster"
+        hint = Hint(
+            "decide which cluster's writes to keep, and stop all nodes of the other cluster",
+            "if only a removed node of the old cluster runs, just stop that node",
+            "afterwards, restart the process of each remaining node that has this alarm",
+        )
         return (Alarm("two_clusters", rivals[min(rivals)], hint, self._data_dir.identity.node_id),)
 
     def store(self) -> None:

@@ -83,7 +83,8 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
         members=tuple(
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
-        starts=_starts(choice.survivors),
+        # A removed node that still runs is no sign of a living majority. Without its start, it is told to stop.
+        starts=tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id)),
         skips_damaged=chosen.leaves_keys_out,
     )
 

@@ -230,6 +230,14 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         members = self.configuration.members
         return [node for node in self.configuration.voters if self.sound.get(node) == members[node]]
 
+    def was_removed(self, node: int) -> bool:
+        """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
+        if not all(report.has_whole_log for report in self.survivors):  # a lost entry may have added the node
+            return False
+        known = [(one.log_id or BEFORE_LOG, one) for report in self.survivors for one in report.configurations]
+        settled = max((log_id for log_id, _one in known if log_id <= self.committed), default=BEFORE_LOG)
+        return settled > BEFORE_LOG and all(node not in one.members for log_id, one in known if log_id >= settled)
+
     def survivor(self, node: int) -> Report | None:
         return next((report for report in self.survivors if report.node_id == node), None)
 

@@ -297,6 +297,22 @@ def test_the_latest_start_counts_that_any_survivor_knows():
 
 
 @pytest.mark.parametrize(
+    ("committed", "later", "changes", "is_watched"),
+    [
+        pytest.param(20, [], {}, False, id="removed"),
+        pytest.param(19, [], {}, True, id="the removal may be uncommitted"),
+        pytest.param(20, [configuration(1, 2, 3, 9, at=entry(5, 30))], {}, True, id="added again"),
+        pytest.param(20, [], {"hard_state": None}, True, id="the survivor may have lost entries"),
+    ],
+)
+def test_a_removed_node_that_still_runs_is_no_second_cluster(committed, later, changes, is_watched):
+    memberships = [configuration(1, 2, 3, 9, at=entry(5, 10)), configuration(1, 2, 3, at=entry(5, 20)), *later]
+    survivor = report(1, entry(5, 40), committed=entry(5, committed), memberships=memberships, **changes)
+    plan = make_plan(choose(read(survivor), {2: "x", 3: "x"}), NOW)
+    assert [start.node_id for start in plan.starts] == ([1, 9] if is_watched else [1])
+
+
+@pytest.mark.parametrize(
     ("status", "message"),
     [
         ({"cluster_id": "e" * 32}, "raft-engine new-cluster --config node.toml --join"),
