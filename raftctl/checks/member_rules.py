@@ -6,12 +6,20 @@ from __future__ import annotations
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.wording import voter_sets
-from raftctl.advice import Advice, Command, Hint
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN
-from raftctl.checks.recovery_advice import IF_LOST, for_older_copy, has_lost_vote, must_retire, no_leader, to_restore_quorum
+from raftctl.checks.recovery_advice import (
+    IF_LOST,
+    for_older_copy,
+    has_lost_vote,
+    is_older_copy,
+    must_retire,
+    no_leader,
+    to_restore_quorum,
+)
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import Replication, index_of
+from raftctl.cluster.models import NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import by_count, human_ms, listed, node_list
@@ -42,11 +50,11 @@ def one_leader(observed: Observation) -> Finding:
 def config_settled(observed: Observation, target: int | None) -> Finding:
     """Check that there is one committed voter set, and that every running member knows it.
 
-    `target` need not know the voter set. A node that the leader cannot reach need not know it either, because
-    the next change may be what brings that node back.
+    `target` need not know the voter set. A node that is fenced, or that the leader cannot reach, need not know it
+    either, because the next change may be what brings that node back.
     """
     membership = observed.membership
-    unreached = {node for node, why in observed.absences.items() if why is Absence.UNREACHED}
+    unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
     members = {*membership.members} - {target} - unreached
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     log_ids = {status.membership.order for status in asked}
@@ -61,8 +69,9 @@ def others_healthy(observed: Observation, target: int) -> Finding:
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
     contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
     health = {node_id: _health(observed, node_id, contact_ms) for node_id in other_voters(observed, target)}
-    measured = ", ".join(f"node {node_id} {word}" for node_id, (word, _well) in health.items()) or "no other voter"
     all_well = all(well for _word, well in health.values())
+    named = [f"node {node_id} {word}" for node_id, (word, well) in health.items() if all_well or not well]
+    measured = ", ".join(named) or "no other voter"
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
     hint = "" if all_well else "if a quorum of the other voters is enough for you, add --override others-healthy"
     return finding("others-healthy", all_well and bool(health), measured, threshold, hint=hint, overridable=True)
@@ -91,9 +100,10 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
 def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
     """Check that no member other than `target` is recovering or blank.
 
-    With `may_be_blank`, other members may wait with an empty data directory. Such members count as down.
+    With `may_be_blank`, other members may wait with an empty data directory or an older copy. Such members
+    count as down.
     """
-    lost = {status.node_id for status in observed.statuses if may_be_blank and observed.is_new_incarnation(status)}
+    lost = {status.node_id for status in observed.statuses if may_be_blank and _awaits_admission(observed, status)}
     found: list[str] = []
     members = {*observed.membership.members}
     for status in observed.statuses:
@@ -109,7 +119,14 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
         if node_id not in {target, *lost} and replication.state == Flow.REVERTED:
             found.append(f"node {node_id} has lost entries")
     threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
-    return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold)
+    return finding(
+        "no-other-recovering", not found, ", ".join(found) or "none", threshold, hint=see("doctor") if found else ""
+    )
+
+
+def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
+    is_fenced = observed.absence(status.node_id) is Absence.FENCED
+    return observed.is_new_incarnation(status) or (is_fenced and is_older_copy(observed, status))
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
@@ -173,7 +190,9 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     hint: Hint = to_restore_quorum(observed, without=target)
-    if count <= 2:
+    if count <= 2 and observed.is_up(target):
+        hint = f"every quorum needs node {target}, so grow the cluster to three voters first"
+    elif count <= 2:
         hint = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
         hint = Advice(hint, IF_LOST if has_lost_vote(observed, target) else "")
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)

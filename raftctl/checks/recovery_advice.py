@@ -265,9 +265,12 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
         starts = [site_among(observed.statuses, node).service("start") for node in silent]
         parts.append(Advice(f"start {node_list(silent)} with {had}", Advice(*starts)))
     parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
+    if observed.quorum.reached:
+        return Advice(*parts, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
     if lost:
+        restore = f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its process"
         parts += [
-            f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its process",
+            f"only if that gives no quorum, {restore}" if parts else restore,
             "once there is a quorum, the other nodes can rejoin with empty directories",
         ]
     return Advice(*parts, _RECOVER if (silent or lost) and not observed.quorum.heard else "")

@@ -241,9 +241,9 @@ def campaign(options):
 def table(options):
     """Run the chosen cells of the table of states and commands; return whether there are any, and all have passed."""
     from tests.operator.cell import CellRun
-    from tests.operator.table import TABLE
+    from tests.operator.table import CELLS
 
-    cells = [(state, name) for state, row in TABLE.items() for name in row if re.search(options.table, f"{state}: {name}")]
+    cells = [(state, name) for state, row in CELLS.items() for name in row if re.search(options.table, f"{state}: {name}")]
     failures = 0
     for state, name in cells:
         outcome = Job(options.first, CellRun, state=state, name=name).outcome()

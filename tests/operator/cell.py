@@ -18,7 +18,7 @@ from tests.operator.advice import Operator
 from tests.operator.oracles import perform, raise_violations
 from tests.operator.procedures import SURE
 from tests.operator.simulation import outcome_of
-from tests.operator.table import LINES, TABLE
+from tests.operator.table import CELLS, LINES, PAIRS
 from tests.operator.world import Violation, World
 
 _HINTS_MAX = 3
@@ -38,7 +38,10 @@ class CellRun:
         return outcome_of(self.world, self._live, [])
 
     def _live(self):
-        node = getattr(states, self.state.replace(" ", "_"))(self.world)
+        if self.state in PAIRS:
+            node = states.two_troubles(self.world, *self.state.split(" and "))
+        else:
+            node = getattr(states, self.state.replace(" ", "_"))(self.world)
         raise_violations(self.world)
         self.world.log.clear()
         line = LINES[self.name].format(node=node)
@@ -62,7 +65,7 @@ class CellRun:
         return {node: metrics.term for node, metrics in self.world.engines().items()}
 
     def _judge(self, command, terms):
-        cell = TABLE[self.state][self.name]
+        cell = CELLS[self.state][self.name]
         if command.code != cell.code or cell.words not in command.out.text + command.err.text:
             raise Violation("untrue", f"{command} should end as {cell}")
         if command.has("--all"):

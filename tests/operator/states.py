@@ -44,6 +44,21 @@ def _cut(world, node, others):
     network.cuts |= {frozenset((world.machine(node).host, other.host)) for other in others}
 
 
+def _damage(world, node):
+    async def record(running):
+        running.store.known_damage.record("a page has a wrong checksum")
+
+    world.machine(node).call(record, 1.0)
+    assert world.settle(lambda: world.metrics(node).out_of_service)
+
+
+def _delete_log(machine):
+    machine.stop()
+    shutil.rmtree(machine.data / "log")
+    machine.stays_on_damage = True
+    machine.start()
+
+
 def no_quorum(world):
     _form(world)
     for node in (1, 2):
@@ -114,12 +129,7 @@ def receiving_a_snapshot(world):
 def damaged(world):
     world.store = "disk"
     _form(world)
-
-    async def record(running):
-        running.store.known_damage.record("a page has a wrong checksum")
-
-    world.machine(3).call(record, 1.0)
-    assert world.settle(lambda: world.metrics(3).out_of_service)
+    _damage(world, 3)
     return 3
 
 
@@ -127,11 +137,7 @@ def without_its_log(world):
     """The process of node 3 runs, but its engine cannot start."""
     world.store = "disk"
     _form(world)
-    machine = world.machine(3)
-    machine.stop()
-    shutil.rmtree(machine.data / "log")
-    machine.stays_on_damage = True
-    machine.start()
+    _delete_log(world.machine(3))
     _until_noticed()
     return 3
 
@@ -176,3 +182,32 @@ def recovered(world):
     assert world.voters == [1, 2, 3]
     _let_first_lead(world)
     return 3
+
+
+def two_troubles(world, *troubles):
+    """Nodes 4 and 5 of five voters have one trouble each. An older copy predates a change of the members."""
+    world.store = "disk"
+    _form(world, 5)
+    machines = [world.machine(4), world.machine(5)]
+    if copied := [machine for machine, trouble in zip(machines, troubles, strict=True) if trouble == "older copy"]:
+        for machine in copied:
+            machine.stop()
+            shutil.copytree(machine.data, machine.directory / "copy")
+            machine.start()
+        _let_first_lead(world)
+        _type(world, "member", "demote", 3)
+        _type(world, "member", "promote", 3)
+    for machine, trouble in zip(machines, troubles, strict=True):
+        if trouble == "down":
+            machine.stop(kill=True)
+        elif trouble == "damaged":
+            _damage(world, machine.id)
+        elif trouble == "without its log":
+            _delete_log(machine)
+        else:
+            machine.empty()
+            if trouble == "older copy":
+                (machine.directory / "copy").rename(machine.data)
+            machine.start()
+    _until_noticed()
+    return 4

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations_with_replacement
 from typing import NamedTuple
 
 LINES = {
@@ -125,3 +126,9 @@ TABLE = {
     "mixed versions": _HEALTHY | {"doctor": Cell(0, "different versions")},
     "recovered": _HEALTHY,
 }
+
+_TROUBLES = ("down", "empty", "older copy", "damaged", "without its log")
+PAIRS = {" and ".join(pair): {"doctor": Cell(10)} for pair in combinations_with_replacement(_TROUBLES, 2)}
+"""Two of five voters are in trouble at once. Neither repair may wait for the other."""
+
+CELLS = TABLE | PAIRS

@@ -396,3 +396,36 @@ def test_the_other_voters_that_are_away_are_named(silent, ending):
 @pytest.mark.parametrize(("own", "advised"), [({}, []), (BLANK, ["recover plan REPORT"])])
 def test_two_voters_are_told_of_a_recovery_only_for_a_lost_directory(own, advised):
     assert commands(quorum_without_target(poll(2, own={2: own}), 2)) == advised
+
+
+def test_two_older_copies_do_not_wait_for_each_other():
+    observed = poll(5, own={2: OLDER_COPY, 3: OLDER_COPY}, replication={2: REVERTED, 3: REVERTED})
+    assert no_other_recovering(observed, 3, may_be_blank=True).verdict == "ok"
+    assert no_other_recovering(observed, 4).verdict == "fail"
+
+
+def test_a_fenced_node_need_not_know_the_voters():
+    outdated = {"membership": {"configs": [[1, 2, 3]], "log_id": log_id(0, 0)}}
+    assert config_settled(poll(5, own={2: outdated}), 3).verdict == "fail"
+    assert config_settled(poll(5, own={2: outdated}, replication={2: REVERTED}), 3).verdict == "ok"
+
+
+def test_a_member_that_lacks_data_leads_to_doctor():
+    assert commands(no_other_recovering(poll(own={2: BLANK}), 3)) == ["doctor"]
+
+
+def test_only_the_ill_voters_are_named():
+    assert others_healthy(poll(5, silent=[4]), 3).measured == "node 4 does not answer"
+
+
+@cases("observed, advised", {"empty": (poll(own={2: BLANK}), ["rejoin-node 2"]), "down": (poll(silent=[2]), [])})
+def test_a_cluster_with_a_quorum_is_advised_no_recovery(observed, advised):
+    assert commands(quorum_without_target(observed, 3)) == advised
+
+
+def test_a_healthy_one_of_two_voters_is_not_to_be_restored():
+    assert "restore" not in quorum_without_target(poll(2), 2).hint
+
+
+def test_a_directory_is_restored_only_if_starting_the_others_is_not_enough():
+    assert "only if" in quorum_without_target(poll(5, leader=None, silent=[4, 5], own={2: BLANK}), 3).hint
