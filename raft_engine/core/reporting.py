@@ -150,7 +150,11 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
         detail = f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
     else:
         lost = f"lost entries up to {progress.promised} that it had acknowledged"
-        detail = f"node {node_id} {progress.rolled_back or lost}"
+        detail = (
+            f"node {node_id} is refused, because {progress.rolled_back}"
+            if progress.rolled_back
+            else f"node {node_id} {lost}"
+        )
         hint = Hint(
             f"stop node {node_id}, move its data directory away, start it with an empty one",
             run("then", *admit),

@@ -105,11 +105,12 @@ def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.fatal is not None:
-            evidence = f"its engine failed: {status.fatal}"
+            evidence = f"its engine failed: {status.failure}"
             site = site_of(status)
             check = site.fit(EngineCommand("inspect", config="node.toml"))
-            remedy = "fix the cause, then restart its process unless it returns by itself"
-            fix = Advice(remedy, site.service("restart"), "to check its files", check)
+            remedy = status.remedy or "fix the cause, then restart its process unless it returns by itself"
+            restart = Advice(site.service("restart")).under("to restart it")
+            fix = Advice(remedy, restart, "to check its files", check)
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
             yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)

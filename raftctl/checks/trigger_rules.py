@@ -143,7 +143,7 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
         report = observed.report(node_id)
         return f"node {node_id} {report.silence if report is not None else 'does not answer'}"
     if status.fatal is not None:
-        return f"the engine of node {node_id} failed: {status.fatal}"
+        return f"the engine of node {node_id} failed: {status.failure}"
     if status.stopped:
         return f"the engine of node {node_id} is stopped"
     if observed.is_new_incarnation(status):
@@ -282,7 +282,7 @@ def why_unfit(observed: Observation, report: NodeReport) -> str:
             return report.silence
         return f"{'was not polled' if report.is_unknown else 'does not answer'} ({report.why_no_status})"
     if status.fatal is not None:
-        return f"has a stopped engine ({status.fatal})"
+        return f"has a stopped engine ({status.failure})"
     if status.stopped:
         return "has a stopped engine"
     if status.has_alarm("disk_stalled"):

@@ -306,6 +306,16 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return (self.excluded or exclusion(alarm.code for alarm in self.alarms)) is not None
 
     @property
+    def failure(self) -> str:
+        """The error that has stopped the engine, without its remedy, or ""."""
+        return split_detail(self.fatal or "", "")[0]
+
+    @property
+    def remedy(self) -> str:
+        """What the node advises against its `failure`, or ""."""
+        return split_detail(self.fatal or "", "")[1]
+
+    @property
     def directory_gone(self) -> bool:
         """Whether the node's data directory was moved or removed while the node ran."""
         return self.fatal_code == "directory_gone"

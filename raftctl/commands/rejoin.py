@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from raftctl.actions.etcd.snapshot import snapshot_path
-from raftctl.advice import NAME, URL, Command
+from raftctl.advice import HOST, NAME, URL, Advice, Command
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import NodeArgument, option
 from raftctl.config.settings import Engine
@@ -97,4 +97,7 @@ def _check_known(observed: Observation, node: int) -> None:
     members = observed.membership.members
     if members and node not in members and observed.report(node) is None:
         message = f"node {node} is not a member of cluster {observed.cluster}, and no endpoint has this id"
-        raise CtlError("not_found_here", message, hint=are("member", members))
+        add = Advice(
+            "to bring back a removed node, start it with an empty data directory, then", Command("member add", HOST)
+        )
+        raise CtlError("not_found_here", message, hint=Advice(are("member", members), "" if observed.is_etcd else add))

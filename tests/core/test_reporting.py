@@ -137,3 +137,9 @@ def test_a_round_trip_lasts_from_a_heartbeat_to_its_first_answer():
         answer(100, is_heartbeat=False)
     shown = seen(node).replication[2]
     assert (shown.round_trip_ms, shown.round_trip_min_ms) == (30, 10)
+
+
+def test_the_alarm_of_an_older_copy_is_a_sentence():
+    node = leader()
+    node.do(PeerRolledBack(peer(3), "it was started 2 times"))
+    assert seen(node).alarms[0].detail.startswith("node 3 is refused, because it was started 2 times")

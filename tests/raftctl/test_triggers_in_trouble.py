@@ -150,3 +150,26 @@ def test_the_hint_for_a_missing_index_keeps_the_other_options(cluster, raftctl, 
 def test_a_dry_run_suggests_its_variants_as_dry_runs(cluster, raftctl, line):
     cluster.down[3] = REFUSED
     assert "--dry-run" in raftctl(f"{line} --dry-run -o json", code=None).document["warnings"][0]
+
+
+def fill_disk(cluster):
+    cluster.nodes[3] |= {"state": "shutdown", "fatal": "writing failed with ENOSPC; hint: free space"}
+
+
+@pytest.mark.parametrize("line", ["snapshot --all", "transfer-leader --to 3 --yes"])
+def test_the_hint_of_a_failed_engine_is_no_part_of_a_reason(cluster, raftctl, line):
+    fill_disk(cluster)
+    printed = raftctl(line, code=None).err
+    assert "ENOSPC" in printed
+    assert "; hint:" not in printed
+
+
+def test_the_hint_of_a_failed_engine_is_the_fix_of_doctor(cluster, raftctl):
+    fill_disk(cluster)
+    (found,) = [one for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "engine"]
+    assert found["fix"].startswith("free space")
+    assert "free space" not in found["evidence"]
+
+
+def test_a_removed_node_without_an_endpoint_is_to_be_added(cluster, raftctl):
+    assert "raftctl member add HOST" in advised(raftctl("rejoin-node 7 -o json", code=13).error)

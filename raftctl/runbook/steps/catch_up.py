@@ -158,7 +158,7 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
     status = observed.status(target)
     if status is not None and status.fatal is not None:
         raise CtlError(
-            "needs_attention", f"node {target} failed: {status.fatal}", hint=Advice("to find the fix", Command("doctor"))
+            "needs_attention", f"node {target} failed: {status.failure}", hint=Advice("to find the fix", Command("doctor"))
         )
     if status is not None and status.incarnation != incarnation:
         message = f"node {target} came back with another data directory, so its vote is lost"
