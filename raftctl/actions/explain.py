@@ -152,7 +152,7 @@ def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
 
 def _transfer_leader(observed: Observation, to: int) -> Meaning:
     leader, lag = observed.leader_id, observed.lag(to) or 0
-    remains = f"if node {to} does not take over within one election timeout, node {leader} remains leader"
+    remains = f"if node {to} does not take over in time, node {leader} remains leader"
     return Meaning(
         effect=[] if leader is None else [remains],
         cases=_loss(observed, to, f"if node {to} fails right after it takes over"),
