@@ -33,7 +33,10 @@ ZERO_CHUNK_BYTES: Final = 64 * 1024
 filled it (folios), and ext4 visits every block of a unit for each later write and sync."""
 
 _THEN_WAIT: Final = "then start the node again unless it returns by itself"
-NO_SPACE_ADVICE: Final = f"free space on this disk, {_THEN_WAIT}; enlarge the disk rather than delete the node's files; if space is left, check the quota and df -i"
+NO_SPACE_ADVICE: Final = (
+    f"free space on this disk, {_THEN_WAIT}; enlarge the disk rather than delete the node's files; "
+    "if space is left, check the quota and the inodes (df -i)"
+)
 DISK_FAILS_ADVICE: Final = "the disk or its driver is failing: check the kernel log, replace the disk, then rejoin the node"
 _ADVICE: Final = {
     errno.ENOSPC: NO_SPACE_ADVICE,
