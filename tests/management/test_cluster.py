@@ -13,13 +13,14 @@ from raft_engine.lifecycle.member import OlderMemberError
 from raft_engine.management.access import Role
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.routes import cluster_status as looking
-from raft_engine.management.routes.cluster_status import Quorum, encoded_status, worst_quorum
+from raft_engine.management.routes.cluster_status import MEMBER_ANSWERS_WITHIN_S, Quorum, encoded_status, worst_quorum
 from raft_engine.management.schema import MemberError
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, StoredMembership
 from raft_engine.types.metrics import ServerState
 from tests.management.fakes import MEMBERSHIP, PEERS, FakeNode, address, log_id
 from tests.management.secured import TOKENS, secured
+from tests.recipes.virtual_time import in_virtual_time
 
 
 def statuses(*running: int, **states):
@@ -167,3 +168,12 @@ async def test_a_member_that_does_not_answer_is_not_awaited_for_long(monkeypatch
     nodes = members(1, 2)
     nodes[0].ask = lambda _number: asyncio.Future()
     assert (await look(nodes[0]))["members"]["2"]["error"]["code"] == "timed_out"
+
+
+@in_virtual_time
+async def test_a_distant_member_has_time_for_a_new_connection_with_tls(monkeypatch):
+    monkeypatch.setattr(looking, "MEMBER_ANSWERS_WITHIN_S", MEMBER_ANSWERS_WITHIN_S)  # conftest.py has lengthened it
+    near, far = members(1, 2)
+    status = await encoded_status(far)
+    near.ask = lambda _number: asyncio.sleep(4 * 0.3, status)  # four round trips
+    assert (await looking.poll_members(near)).has_quorum

@@ -24,7 +24,8 @@ from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import ReplicationState, ServerState
 from raft_engine.types.unreadable import UNREADABLE
 
-MEMBER_ANSWERS_WITHIN_S: Final = 1.0
+MEMBER_ANSWERS_WITHIN_S: Final = 2.0
+"""Each question opens a connection, so with TLS it takes three or four round trips."""
 LIMITS: Final = schema.HealthLimits(LAG_MAX, QUORUM_SILENT_MS_MAX, sorted(ACCEPTED_ALARMS), sorted(STEP_ALARMS))
 
 Answer = dict[str, object] | schema.MemberError
