@@ -208,6 +208,7 @@ def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
     """
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
+    check_allowed(found)
     hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
     if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
         raise CtlError("needs_attention", "too few members returned a hash to compare the data", hint=see("status"))

@@ -21,7 +21,8 @@ import hashlib
 import itertools
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -281,10 +282,11 @@ class EtcdRestore(Runbook):
 
     def _prove(self, run: Run) -> str:
         client, state = run.session.etcd, self.state
-        self._follow(run)
-        # The snapshot contains the alarms of the old members.
-        clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
-        state.hash, summary = prove_equal(run, [*client.listed_members()])
+        with _explaining_old_passwords(run):  # a status may need no login, so this may be the first one
+            self._follow(run)
+            # The snapshot contains the alarms of the old members.
+            clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
+            state.hash, summary = prove_equal(run, [*client.listed_members()])
         state.revision_now = min((status.etcd.revision for status in client.observe().statuses if status.etcd), default=0)
         if state.revision_now < state.revision:
             message = f"the revision is {state.revision_now} instead of {state.revision}"
@@ -442,17 +444,8 @@ class EtcdRestore(Runbook):
             CtlError: `needs_operator` if a member refuses this user after the start.
         """
         members = self.params.members if members is None else members
-        try:
+        with _explaining_old_passwords(run):
             found = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
-        except CtlError as error:
-            if not run.has_begun("start"):
-                raise
-            hint = Advice(
-                "the users and passwords of the snapshot apply now",
-                "to continue, pass the password that was valid in the snapshot to",
-                Command("runs resume", run.run_id),
-            )
-            raise CtlError(AWAITS_OPERATOR, error.message, hint=Advice(hint, error.hint)) from error
         return {node: cluster for node, cluster in zip(members, found, strict=True) if cluster is not None}
 
     def _returned(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
@@ -520,6 +513,22 @@ class EtcdRestore(Runbook):
 
 def _archives(run: Run) -> Path:
     return runs_path() / f"{run.run_id}.members"
+
+
+@contextmanager
+def _explaining_old_passwords(run: Run) -> Iterator[None]:
+    """Let the run wait for the operator if a restored member refuses this user."""
+    try:
+        yield
+    except CtlError as error:
+        if error.code not in {"unauthorized", "forbidden"} or not run.has_begun("start"):
+            raise
+        hint = Advice(
+            "the users and passwords of the snapshot apply now",
+            "to continue, pass the password that was valid in the snapshot to",
+            Command("runs resume", run.run_id),
+        )
+        raise CtlError(AWAITS_OPERATOR, error.message, hint=Advice(hint, error.hint)) from error
 
 
 def _clean_up(run: Run) -> None:
