@@ -203,10 +203,13 @@ def test_a_run_that_was_rolled_back_can_be_aborted_again_but_not_resumed(toy, ca
 @pytest.mark.parametrize(
     ("at", "undo", "first"), [("do b", False, "step b"), ("do b", True, "roll back"), ("undo a", False, "roll back")]
 )
-def test_a_rehearsal_begins_with_the_next_step(toy, cluster, rehearsed, down, at, undo, first):
+def test_a_rehearsal_begins_with_the_next_step(toy, cluster, rehearsed, capsys, down, at, undo, first):
     dead_run(toy, at)
     cluster.down.update(dict.fromkeys(down, REFUSED))
-    assert rehearsed(undo=undo)["steps"][0].startswith(first)
+    if down:
+        assert ended(lambda: rehearsed(undo=undo)).code == "unreachable"
+    plan = printed(capsys) if down else rehearsed(undo=undo)
+    assert plan["steps"][0].startswith(first)
 
 
 def test_a_dry_run_of_the_repeated_command_rehearses_the_resume(toy, capsys):
