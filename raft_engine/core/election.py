@@ -95,7 +95,8 @@ def campaign(
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
     timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
-    if transfer:  # no rival needs to be outrun, and distant voters should not cost a second term
+    # In a transfer, distant voters should not cost a second term. Without connections, there is no answer to wait for.
+    if transfer and has_quorum(state.membership.configs, state.connected | {state.me}):
         timeout += state.config.election_timeout_max_ms
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested

@@ -8,6 +8,7 @@ from raft_engine.core.commands import AppendEntries, Respond, SaveHardState, Sen
 from raft_engine.core.events import (
     ElectRequested,
     MembershipChangeRequested,
+    PeerConnected,
     PeerLost,
     ReadsRequested,
     ShutdownRequested,
@@ -269,13 +270,16 @@ def test_the_target_campaigns_at_once_and_for_real():
     ] == target().hear(2, TransferRequest(leads(3), at(3, 2)))
 
 
-def test_the_target_waits_longer_than_an_election_timeout_for_distant_voters():
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_the_target_waits_longer_than_an_election_timeout_only_for_connected_voters(is_connected):
     node = target()
+    if is_connected:
+        node.do(PeerConnected(peer(2)))
     node.hear(2, TransferRequest(leads(3), at(3, 2)))
     node.flush()
     node.tick(400)
     node.hear(2, grant(4))
-    assert node.state.leader is not None
+    assert (node.state.leader is not None) == is_connected
 
 
 @pytest.mark.parametrize(("sync_ms", "reminders"), [(0, 0), (110, 6), (2000, 59)])
