@@ -31,6 +31,7 @@ async def main(directory, members):
     opening = (open_raft(f"{directory}/{i}", node_id=i, members=members, state_machine=Counter()) for i in members)
     nodes = dict(zip(members, await asyncio.gather(*opening), strict=True))
     first = (await nodes[1].wait().leader()).leader
+    assert first is not None
     old, new = nodes[first], nodes[first % len(members) + 1]
     print("counted to", (await old.client_write(b"5")).result, "by the", old.metrics().state)
     for done in (old.trigger.heartbeat(), old.trigger.snapshot(), old.trigger.purge_log(upto=2)):

@@ -27,7 +27,8 @@ def order(name: str) -> str:
 
 def ship() -> None:
     shipments = shop.queue("shipments")
-    while claim := shipments.claim(ttl_s=30, wait_s=None):
+    while True:
+        claim = shipments.claim(ttl_s=30, wait_s=None)
         print("shipping", claim.item, flush=True)
         shipments.ack(claim.token)  # without this, another consumer gets the item after 30 s
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, overload
 
 from raft_engine.recipes.announcing import EXPECTATION
 from raft_engine.recipes.calls import Command
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.state import TRACKED
+from raft_engine.recipes.styles import Awaited
 
 
 def _expect(_machine: Replicated, program: bytes | None) -> None:
@@ -19,7 +20,11 @@ _EXPECT: Final[Command[..., None]] = Command(_expect, recipes_since=TRACKED)
 _EXPECT.__set_name__(Replicated, EXPECTATION)
 
 
-def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) -> Any:
+@overload
+def prepare_deploy(app: Awaited, version: Callable[[], Replicated] | None) -> Coroutine[Any, Any, None]: ...
+@overload
+def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) -> Any: ...
+def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     """Make the cluster write only entries that another version of the class can apply.
 
     Call this before you roll back, or remove an attribute that commands change. The cluster then

@@ -8,18 +8,46 @@ cannot take a claim that was renewed meanwhile.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, cast
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
 
 from raft_engine.api.call_style import Style
 from raft_engine.recipes.calls import NotYetSupported
 from raft_engine.recipes.shared_state import Claim, SharedState
-from raft_engine.recipes.styles import Owner_co, Recipe, styled
+from raft_engine.recipes.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
 
 REPORTS_S: Final = 3.0
 """How long `claim` waits for the members of a cluster that has just formed to report their
 versions."""
+Sure_co = TypeVar("Sure_co", covariant=True)
+Maybe_co = TypeVar("Maybe_co", covariant=True)
+
+
+class _ClaimCall(Protocol[Sure_co, Maybe_co]):
+    """A call of `claim`. A wait without a limit never returns None."""
+
+    @overload
+    def __call__(self, *, ttl_s: float = 30, wait_s: None) -> Sure_co: ...
+    @overload
+    def __call__(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Maybe_co: ...
+
+
+class _StyledClaim(Protocol):
+    """`Styled` for `claim`, because a `ParamSpec` cannot carry overloads."""
+
+    @overload
+    def __get__(self, owner: None, cls: type | None = None, /) -> Self: ...
+    @overload
+    def __get__(
+        self, owner: Recipe[Awaited], cls: type | None = None, /
+    ) -> _ClaimCall[Coroutine[Any, Any, Claim], Coroutine[Any, Any, Claim | None]]: ...
+    @overload
+    def __get__(self, owner: object, cls: type | None = None, /) -> _ClaimCall[Claim, Claim | None]: ...
+
+
+def _styled_claim(method: Callable[..., Claim | None]) -> _StyledClaim:
+    return cast("_StyledClaim", method)
 
 
 class SharedQueue(Recipe[Owner_co]):
@@ -63,7 +91,7 @@ class SharedQueue(Recipe[Owner_co]):
 
         return style.run(self._next(take, deadline_after(wait_s), with_claims=False))
 
-    @styled
+    @_styled_claim
     def claim(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Claim | None:
         """Reserve an item until `ack`. Items whose claim has expired come first, then the oldest.
 

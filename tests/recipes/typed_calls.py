@@ -5,7 +5,7 @@
 from dataclasses import dataclass
 from typing import assert_type
 
-from raft_engine import AsyncShared, Awaited, Claim, Shared, command, connect, query, sync, watch
+from raft_engine import AsyncShared, Awaited, Claim, Shared, command, connect, prepare_deploy, query, sync, watch
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.testing.replicated import in_memory
 
@@ -45,7 +45,9 @@ def blocking() -> int:
     assert_type(theatre.book("1A", notes=1), Booking)
     assert_type(theatre.cancel("1A"), bool)
     assert_type(in_memory(Theatre).count(), int)
-    assert_type(theatre.queue("jobs").claim(wait_s=None), Claim | None)
+    assert_type(theatre.queue("jobs").claim(wait_s=None), Claim)
+    assert_type(theatre.queue("jobs").claim(wait_s=5), Claim | None)
+    prepare_deploy(theatre, None)
     assert_type(theatre.set("seen").items(), set[str | int])
     with theatre.lock("nightly") as lock:
         assert_type(lock.inspect().holder, str | None)
@@ -72,6 +74,9 @@ async def awaited() -> int:
     assert_type(await theatre.book("1A"), Booking)
     assert_type(await theatre.lock("nightly").acquire(), bool)
     assert_type(await AsyncShared().queue("jobs").claim(), Claim | None)
+    assert_type(await theatre.queue("jobs").claim(ttl_s=5, wait_s=None), Claim)
+    await prepare_deploy(theatre, Theatre)
+    prepare_deploy(theatre, Theatre)  # wrong
     await connect(Theatre, "http://127.0.0.1:9101").book("1A")
     async with theatre.lock("nightly") as lock:
         assert_type(await lock.revoke(), bool)
