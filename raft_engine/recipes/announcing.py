@@ -31,9 +31,10 @@ import msgspec
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
+from raft_engine.recipes.first_values import Announcement, Deployment, unsettled_values
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.program import Program
-from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, Announcement, Deployment, State
+from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 
@@ -105,7 +106,7 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        values = state.unsettled_values()
+        values = unsettled_values(state)
         if _may_use(TRACKED, state, members):
             deployment = Deployment(node, tuple(members), state.full_program.encoded, values, state.code)
             return [entry_of(DEPLOYMENT, deployment), *entries]

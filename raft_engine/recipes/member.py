@@ -23,8 +23,8 @@ from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
 from raft_engine.recipes.announcing import Announcer, members_of
 from raft_engine.recipes.calls import Failure, NoSuchCall, NotYetSupported, as_reply, decode_call, reply_to_command
 from raft_engine.recipes.codec import Codec, ExactCall, Request
+from raft_engine.recipes.copies import detached
 from raft_engine.recipes.slow_queries import SlowQueries
-from raft_engine.recipes.state import detached
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import LARGE_BYTES, InThread
 from raft_engine.types.reply import Reply

@@ -36,6 +36,7 @@ import msgspec
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
+from raft_engine.recipes import state_reading, state_writing
 from raft_engine.recipes.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
 from raft_engine.recipes.announcing import (
     ANNOUNCEMENT,
@@ -68,10 +69,12 @@ from raft_engine.recipes.calls import (
 )
 from raft_engine.recipes.clock import RESET, TimeReset, not_ahead
 from raft_engine.recipes.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
+from raft_engine.recipes.copies import detached
+from raft_engine.recipes.first_values import Announcement, Deployment, record
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
 from raft_engine.recipes.replaying import Replay
-from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, Announcement, Deployment, State, detached
+from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, State
 from raft_engine.recipes.styles import styled
 from raft_engine.recipes.tracking import Tracker
 from raft_engine.recipes.values.coercion import Role, conformed
@@ -376,7 +379,7 @@ class Replicated(ServedMachine):
         self._raft_in_context(bool)
 
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
-        return self.raft_state.content({} if parts is None else parts)
+        return state_writing.content(self.raft_state, {} if parts is None else parts)
 
     def raft_program(self) -> str:
         return self.raft_state.interface.id
@@ -504,7 +507,7 @@ class Replicated(ServedMachine):
         state = self.raft_state
         if isinstance(note, Announcement):
             state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
-            state.record(note)
+            record(state, note)
         elif isinstance(note, Expectation):
             state.programs = msgspec.structs.replace(state.programs, expected=note.program)
         elif isinstance(note, TimeReset):
@@ -516,10 +519,10 @@ class Replicated(ServedMachine):
             if note.node != CLUSTER or not state.is_exact:
                 self.raft_versions[note.node] = note.version
             if not state.is_exact and self.raft_all_know(EXACT, note.members):
-                state.become_exact()
+                state_reading.become_exact(state)
 
     def snapshot(self) -> Iterator[bytes]:
-        return self.raft_state.snapshot()
+        return state_writing.snapshot(self.raft_state)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         if last_log_id == BEFORE_LOG and (names := self.raft_state.tracker.irreversible()):
@@ -528,7 +531,7 @@ class Replicated(ServedMachine):
                 f"would apply commands to it twice; restart the process, and {LOCAL_HINT}"
             )
         try:
-            self.raft_state.restore(chunks)
+            state_reading.restore(self.raft_state, chunks)
         except (RaftError, OSError, MemoryError):  # these errors do not mean that the snapshot is invalid
             raise
         except Exception as error:

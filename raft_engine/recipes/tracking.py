@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from raft_engine.recipes import attributes
 from raft_engine.recipes.unstorable import changes_with_use, copy_of, differs_in_data, is_stateless
+from raft_engine.recipes.uses import used_by_commands
 from raft_engine.recipes.values.exact import CannotKeep, Reader, Writer
 from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names
@@ -69,7 +70,7 @@ class Tracker:
         """The real values of the attributes that are set aside for the current command."""
         self._exposed: dict[str, list[bytes] | Exception] = {}
         """The encoded values of the unused attributes when the current command took them, or `vars(self)`."""
-        uses = attributes.used_by_commands(machine.__class__)
+        uses = used_by_commands(machine.__class__)
         undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}

@@ -12,8 +12,7 @@ import pytest
 
 from raft_engine import Member
 from raft_engine.lifecycle.member import Member as LifecycleMember
-from raft_engine.recipes import Shared
-from raft_engine.recipes.state import State
+from raft_engine.recipes import Shared, state_writing
 from raft_engine.types.metrics import Alarm
 from tests.polling import until
 from tests.service.services import Counter, Services
@@ -109,7 +108,7 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started,
         return encode
 
     for name in ("snapshot", "content"):
-        monkeypatch.setattr(State, name, watched(getattr(State, name)))
+        monkeypatch.setattr(state_writing, name, watched(getattr(state_writing, name)))
     barrier = (await http.post(services.url(1, "/v1/barrier"), json={"digest": True})).json()
     asked = asyncio.ensure_future(http.get(services.url(1, f"/v1/digest?at={barrier['log_id']['index']}")))
     await asyncio.wait([asked], timeout=0.2)  # it waits for the digest

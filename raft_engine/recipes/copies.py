@@ -1,0 +1,27 @@
+"""Copies results, so that a caller cannot change the state through them."""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+from raft_engine.recipes.tracking import encoded
+from raft_engine.recipes.values.exact import Reader
+from raft_engine.recipes.values.kinds import SCALARS
+from raft_engine.recipes.values.names import Names
+
+
+def detached(value: Any, machine: object) -> Any:
+    """Return a copy of a result that shares nothing with the state, if it can be copied."""
+    if type(value) in SCALARS or type(value) is object:
+        return value
+    try:
+        if hasattr(value, "mapping") and type(value).__name__ in ("dict_keys", "dict_values", "dict_items"):
+            return getattr(copy.deepcopy(dict(value.mapping)), type(value).__name__.removeprefix("dict_"))()
+        return copy.deepcopy(value, {id(machine): machine})
+    except Exception:  # noqa: BLE001 (it is nested too deeply, or no data)
+        try:
+            names = Names(type(machine))
+            return next(Reader(names).read(encoded(value, names)))
+        except Exception:  # noqa: BLE001 (it is no data)
+            return value

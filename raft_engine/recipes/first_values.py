@@ -1,0 +1,84 @@
+"""Settles the first value of each attribute in the log, with the announcement of a member's program."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
+from raft_engine.recipes.state import CALLS, CLUSTER, RECORDED, TRACKED, State
+from raft_engine.recipes.state_reading import read_values
+from raft_engine.recipes.state_writing import write_values
+from raft_engine.recipes.tracking import encoded
+from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.values.exact import Purpose, Writer
+
+FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
+
+logger = logging.getLogger("raft_engine.recipes")
+
+
+class Announcement(msgspec.Struct, frozen=True):
+    """The arguments of the entry with which a member announces its program.
+
+    Attributes:
+        members: The members that the announcing node knows. The programs of other nodes are
+            dropped.
+        first_values: The first values that the cluster has not settled yet, encoded as in a
+            snapshot.
+    """
+
+    node: int
+    members: tuple[int, ...]
+    program: bytes
+    first_values: bytes
+
+
+class Deployment(Announcement, frozen=True):
+    """The announcement of version 5.
+
+    Attributes:
+        code: The hash of the member's source text.
+    """
+
+    code: str
+
+
+def unsettled_values(state: State) -> bytes:
+    """Return `Announcement.first_values`. For an attribute that has already changed, only the
+    name is included.
+    """
+    assigned = used_by_commands(state.machine.__class__).own & state.tracker.first.keys()
+    unsettled = sorted({*state.types, *assigned} - {*state.programs.attributes})
+    writer, untouched = Writer(state.names, Purpose.SNAPSHOT), [*filter(state.tracker.is_untouched, unsettled)]
+    write_values(state, writer, {name: getattr(state.machine, name) for name in untouched}, with_types=True)
+    data = b"".join(writer.finish())
+    if len(data) > FIRST_VALUES_BYTES_MAX:
+        logger.warning(
+            "the initial attribute values of %s are too large to be recorded, so no later version may change them",
+            state.owner,
+        )
+    return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))
+
+
+def record(state: State, announcement: Announcement) -> None:
+    """Apply an announcement.
+
+    The first announcement that names an attribute settles the attribute's first value. So a
+    later version with another first value does not change what earlier entries did.
+    """
+    if state.version == RECORDED and isinstance(announcement, Deployment):
+        state.versions.pop(CALLS, None)  # the cluster has had exact calls since version 4 began
+    unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
+    settled = {*state.programs.attributes}
+    version, code = (TRACKED, announcement.code) if isinstance(announcement, Deployment) else (RECORDED, "")
+    node, members = announcement.node, announcement.members
+    state.programs = state.programs.with_member(node, announcement.program, code, members, unsettled)
+    state.versions[CLUSTER] = max(state.version, version)
+    values, foreign = read_values(state, [data], state.programs, None)
+    state.foreign = {name: kept for name, kept in foreign.items() if name not in settled} | state.foreign
+    values = {name: value for name, value in values.items() if name not in settled and state.tracker.is_untouched(name)}
+    if any(encoded(value, state.names) != state.tracker.first[name] for name, value in values.items()):
+        state.tracker.assign(values)  # all values, because they may share objects
+    state.after_command()

@@ -1,0 +1,210 @@
+"""Restores the state of a `Replicated` object from a snapshot of any version (see state_writing.py).
+
+A restore keeps attributes that this version of the class lacks, and fails if any other data would be
+lost. Only a snapshot that 0.3.0 could restore causes a warning instead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import re
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.api.exactly_once import SessionTable
+from raft_engine.errors import NewerFormat
+from raft_engine.recipes import attributes
+from raft_engine.recipes.leases import Recorded
+from raft_engine.recipes.program import Programs
+from raft_engine.recipes.state import CLUSTER, EXACT, MARK, RECORDED, SESSIONS_MAX, SORTED, TRACKED, State
+from raft_engine.recipes.state_writing import EXACT_FORM, LEASES, NOT_VERSION_2, PROGRAMS, SESSIONS, VERSIONS
+from raft_engine.recipes.tracking import encoded
+from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.values.annotations import classes_in
+from raft_engine.recipes.values.coercion import Role, conformed
+from raft_engine.recipes.values.exact import Foreign, Reader, Shape
+from raft_engine.recipes.values.fields import warn_once
+from raft_engine.recipes.values.from_plain import convert, like
+from raft_engine.recipes.values.kinds import KINDS, kind_of
+from raft_engine.recipes.values.plain import encode_in_order, encode_in_slices
+
+_PLAIN: Final = "?"
+"""A marker that is used in place of an annotation. It means that the value is plain data from a
+state of version 2.
+"""
+_CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
+_LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
+_LOST_HINT: Final = "start this node with a version of the class that has this attribute"
+
+_Values = tuple[dict[str, Any], dict[str, tuple[str, Any]]]
+"""The values of the class's attributes, and the annotations and values of all others."""
+
+logger = logging.getLogger("raft_engine.recipes")
+
+
+def restore(state: State, chunks: Iterable[bytes]) -> None:
+    """Replace the state. If the data is invalid, raise an exception and change nothing."""
+    rest, head = iter(chunks), b""
+    while len(head) < 2 and (chunk := next(rest, None)) is not None:
+        head += chunk
+    if head.startswith(MARK):
+        values, foreign = _read_exact(state, head, rest)
+    else:
+        plain = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
+        exact = plain.get(EXACT_FORM)
+        values, foreign = _read_version_2(state, plain) if exact is None else _read_exact(state, exact[0], exact[1:])
+    leases = msgspec.msgpack.decode(values[LEASES], type=Recorded) if LEASES in values else Recorded()
+    sessions = SessionTable(SESSIONS_MAX)
+    if SESSIONS in values:
+        sessions.replace(values[SESSIONS])
+    versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
+    restored = state.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
+    state.sessions, state.foreign, state.programs = sessions, foreign, values.get(PROGRAMS, Programs())
+    state.leases.replace(leases)
+    state.versions.clear()
+    state.versions.update(versions)
+    state.tracker.assign(restored)
+    if EXACT <= state.version < TRACKED:  # 0.3.0 and 0.4.0 left out what only a function changes
+        assigned = used_by_commands(state.machine.__class__, deep=True).own
+        for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
+            logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
+    if state.is_exact:
+        state.after_command()
+
+
+def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
+    if head[1] not in (EXACT, RECORDED, TRACKED):
+        raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
+    chunks = chain((head[2:],), rest)
+    return read_values(state, [*chunks] if head[1] == EXACT else chunks, Programs(), {} if head[1] == EXACT else None)
+
+
+def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
+    """Decode the frames of a snapshot or an announcement.
+
+    Args:
+        programs: The programs that may have written the data, unless the data records them
+            itself.
+        renames: For version 3, the renamed classes that an earlier pass has found. That version
+            records no program, so a renamed class is recognised only in an attribute whose
+            annotation leads to the class.
+    """
+    name = described = ""
+
+    def renamed(shape: Shape) -> Any:
+        if renames and shape.name in renames:
+            return renames[shape.name]
+        if programs.knows(shape.name or ""):
+            return state.names.find(programs.name_in(state.program, shape.name or "") or "")
+        old_names = {*re.findall(r"\w+", described), *(known.name or "" for known in reader.shapes)}
+        return state.names.find(state.program.successor_of_shape(shape, name, old_names) or "")
+
+    names = state.tracker.names if renames is None else state.names_of_version_3
+    reader = Reader(names, renamed=renamed, is_old=renames is not None)
+    items, values, foreign = reader.read(chunks), {}, {}
+    for name in items:
+        described = next(items)
+        value = next(items)
+        if name == PROGRAMS:
+            values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
+        elif name.startswith("-") or _is_own(state, name, described, programs, reader):
+            if renames is not None:
+                shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
+                later = {str(shape.name): cls for shape in shapes if shape.name not in renames and (cls := renamed(shape))}
+                if later:
+                    return read_values(state, chunks, programs, renames | later)
+                value = _without_lost_classes(state, name, value, reader)
+            values[name] = _adapted(state, name, described, value, reader.foreign)
+        elif name not in state.machine.raft_local:
+            foreign[name] = described, value
+        reader.foreign.clear()
+    return values, foreign
+
+
+def _is_own(state: State, name: str, described: str, programs: Programs, reader: Reader) -> bool:
+    """Return whether the attribute that was just read belongs to this version of the class."""
+    tracker = state.tracker
+    if name in tracker.first:
+        return name in tracker.used or not described
+    # A function that a command calls may create an attribute, which no program then names.
+    is_named = any(name in program.all_attributes for program in programs.by_id.values())
+    return not (described or is_named or reader.foreign) and tracker.may_be_state(name)
+
+
+def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -> Any:
+    """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
+    data, which is converted to the classes that the annotation names.
+    """
+    lost = [problem for found, problem in reader.foreign if getattr(found.shape, "cls", None) is None]
+    classes = classes_in(state.types.get(name))
+    has_class = name not in state.types or any(cls not in KINDS and kind_of(cls) for cls in classes)
+    if not has_class or len(lost) < len(reader.foreign) or all(_is_function(found) for found, _ in reader.foreign):
+        return value
+    warn_once(state.machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
+    reader.foreign.clear()
+    names = state.names_of_version_3
+    value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
+    return _adapted(state, name, _PLAIN, value, [])
+
+
+def _adapted(state: State, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
+    """Return the value of an attribute that another version of the class may have written."""
+    for found, problem in unknown:
+        if not _is_function(found):
+            raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
+    if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
+        value.default_factory, unknown = getattr(state.tracker.first_value(name), "default_factory", None), []
+    if name not in state.types or (not unknown and described in ("", attributes.describe(state.types[name]))):
+        return value
+    if not unknown and described != _PLAIN:
+        with contextlib.suppress(*NOT_VERSION_2):
+            return conformed(value, state.types[name], Role.STORED)
+    with contextlib.suppress(TypeError, OverflowError):
+        value = msgspec.msgpack.decode(encode_in_order(value))
+    return _converted(state, name, value)
+
+
+def _read_version_2(state: State, plain: dict[str, Any]) -> _Values:
+    # In version 2, an application's attribute called `versions` was merged with the members'
+    # reports.
+    mixed = plain.pop("versions", {})
+    versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
+    plain["versions"] = {key: item for key, item in mixed.items() if key not in versions}
+    values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
+    known = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
+    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in known}
+    return {**values, VERSIONS: versions, **({SESSIONS: plain[SESSIONS]} if SESSIONS in plain else {})}, foreign
+
+
+def _converted(state: State, name: str, plain: Any) -> Any:
+    try:
+        return like(convert(plain, state.types[name]), state.tracker.first_value(name))
+    except msgspec.ValidationError as error:
+        raise msgspec.ValidationError(f"{name}: {error}; {_CHANGED_HINT}") from None
+
+
+def become_exact(state: State) -> None:
+    """Begin version 3.
+
+    Restoring a snapshot of version 2 sorts dicts and converts types. If some member has such a
+    snapshot, apply the same changes here, so that all states are equal.
+    """
+    if state.versions.get(CLUSTER) == SORTED:
+        for name in state.types:
+            try:
+                data = b"".join(encode_in_slices({name: getattr(state.machine, name)}))
+                value = _converted(state, name, msgspec.msgpack.decode(data)[name])
+            except NOT_VERSION_2:
+                continue  # version 2 cannot hold this value, so no snapshot contained it
+            setattr(state.machine, name, value)
+    state.versions[CLUSTER] = EXACT
+    state.after_command()
+
+
+def _is_function(found: Foreign) -> bool:
+    return isinstance(found.shape, str) and found.shape.endswith("()")

@@ -1,0 +1,159 @@
+"""Encodes the state of a `Replicated` object, for snapshots and digests.
+
+Versions 3 and 4 of a snapshot are exact. Version 2 sorts dicts and takes all types from the
+annotations. As long as a member may need version 2, a snapshot holds both forms, and digests are
+computed from the form of version 2.
+
+The sessions are the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
+session first. A stored result is the encoded return value, the name of the exception that was raised,
+or nil. For an exact call, the exception's name has the form `module:name`.
+
+**The state, versions 1 and 2**
+
+The state is a msgpack map of the class's attributes and `versions`, with all dicts and sets sorted.
+Once there are sessions, the map also has `-sessions`. Until version 3 begins, digests cover this map. A
+snapshot is this map with the additional key `-exact`, which holds the state in version 3 as an array of
+pieces. If the state cannot be represented as such a map, the snapshot has only the encoding of version
+3.
+
+**The state, version 3**
+
+A snapshot is the bytes `c1 03`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
+array of tokens. For `-versions`, `-sessions` and each attribute, the tokens give three values: the
+name, the annotation as text, and the value. A digest covers the same frames, but with empty annotations
+and without the unannotated attributes.
+
+The claims of a queue are in `Shared.dicts`, under a NUL character, `claims/` and the queue's name. Each
+claim is stored as `token: [item, attempt, index of its last change, ttl_ms]`. A released claim is
+stored under the negated token.
+
+**The state, version 4**
+
+A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
+names that begin with `raft.`.
+
+- `-programs`: `encoded`: every program that was announced, by id; `of_members`: the id of each member's
+  program; `attributes`: the attributes whose initial value is settled.
+- `-leases`: `noted`: the index of the latest `-time`; `ages`; `waiters`: for each lock,
+  `process/ttl_ms` and the index of that lease's last change.
+
+From this version on, a digest covers one line for each value, with its name and the hash that
+values/digest.py defines. A digest leaves out the results in the sessions, and the attributes that the node's class
+lacks.
+
+**The state, version 5**
+
+A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text, and
+`expected`, the program of `prepare_deploy`. A program also has `held`, `unstorable` and `indirect`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.recipes import attributes
+from raft_engine.recipes.state import EXACT, MARK, State
+from raft_engine.recipes.values.digest import Frozen, digest_lines
+from raft_engine.recipes.values.exact import CannotKeep, Purpose, Reader, Writer
+from raft_engine.recipes.values.plain import encode_in_slices
+
+SESSIONS: Final = "-sessions"
+VERSIONS: Final = "-versions"
+PROGRAMS: Final = "-programs"
+LEASES: Final = "-leases"
+EXACT_FORM: Final = "-exact"
+NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
+
+
+@contextlib.contextmanager
+def _without_collections() -> Iterator[None]:
+    """Pause the garbage collector. The many short-lived objects of an encoding would make the
+    collector visit the whole state, and no other thread could run meanwhile.
+    """
+    was_enabled = gc.isenabled()
+    if was_enabled:  # otherwise another thread may be about to end its pause, and this one would never end
+        gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@_without_collections()
+def snapshot(state: State) -> Iterator[bytes]:
+    """Encode the state now. The iterator first decodes the snapshot as a check, and raises if
+    that fails.
+    """
+    writer = _writer(state)
+    values = {**_own(state, state.sessions.to_bytes()), **state.values()}
+    foreign = {name: value for name, (_, value) in state.foreign.items() if name not in values}
+    write_values(state, writer, values | foreign, with_types=True)
+    chunks = [MARK + bytes([max(state.version, EXACT)]), *writer.finish()]
+    if not state.is_exact:
+        with contextlib.suppress(*NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
+            chunks = [*encode_in_slices({**_version_2(state), EXACT_FORM: chunks})]
+    return _read_back(state, writer, chunks)
+
+
+def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
+    with _without_collections():
+        reader = Reader(writer.names, only_check=writer, is_old=writer.names is not state.names)
+        for _ in reader.read(writer.frames):
+            if reader.foreign and not state.foreign:
+                raise ValueError(reader.foreign[0][1])
+    yield from chunks
+
+
+@_without_collections()
+def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
+    """Return the bytes that members compare. Reading them puts the digest of each attribute into `parts`."""
+    if not state.is_exact:
+        with contextlib.suppress(*NOT_VERSION_2):
+            return iter([*encode_in_slices(_version_2(state))])
+    sessions = state.sessions.to_bytes()
+    if not state.is_recorded:  # a member of 0.3.0 names no program, so raftctl compares it with this node
+        writer = _writer(state)
+        write_values(state, writer, {**_own(state, sessions), **state.declared()}, with_types=False)
+        return iter(writer.finish())
+    # The results are left out, as they depend on the version of the class that computed them.
+    sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
+    return digest_lines({name: Frozen(value) for name, value in (_own(state, sessions) | state.declared()).items()}, parts)
+
+
+def _own(state: State, sessions: bytes) -> dict[str, Any]:
+    """Return the parts of the state that are not attributes."""
+    own = {VERSIONS: tuple(sorted(state.versions.items())), SESSIONS: sessions}
+    recorded = {PROGRAMS: state.programs, LEASES: state.leases.recorded} if state.is_recorded else {}
+    return own | {name: msgspec.msgpack.encode(value) for name, value in recorded.items()}
+
+
+def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
+    for name, value in values.items():
+        described = attributes.describe(state.types[name]) if name in state.types else state.foreign.get(name, ("",))[0]
+        writer.write(name)
+        writer.write(described if with_types else "")
+        try:
+            writer.write(value)
+        except CannotKeep as error:
+            raise CannotKeep(f"{state.owner}.{name}: {error}") from None
+
+
+def _version_2(state: State) -> dict[str, Any]:
+    plain = state.declared()
+    own = plain.get("versions")
+    plain["versions"] = {**own, **state.versions} if isinstance(own, dict) else state.versions
+    if len(state.sessions):
+        plain[SESSIONS] = state.sessions.to_bytes()
+    return plain
+
+
+def _writer(state: State) -> Writer:
+    if state.is_recorded:
+        return Writer(state.tracker.names, Purpose.SNAPSHOT)
+    return Writer(state.names_of_version_3, Purpose.VERSION_3)
