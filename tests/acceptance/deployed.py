@@ -24,6 +24,7 @@ export RAFT_INSTALL_ROOT="${0%/*}/../machines/$SSH_HOST"
 [ -d "$RAFT_INSTALL_ROOT" ] && [ ! -e "$RAFT_INSTALL_ROOT/off" ] || { echo "No route to host" >&2; exit 255; }
 RAFT_INSTALL_ROOT=$(realpath "$RAFT_INSTALL_ROOT")
 set -- "$(printf %s "$*" | sed -E "s,([ '=])(/etc/raft|/usr/local/bin),\1$RAFT_INSTALL_ROOT\2,g")"
+set -- "$(printf %s "$*" | sed "s,/proc/sys/kernel/random/boot_id,$RAFT_INSTALL_ROOT/run/boot_id,g")"
 """
 _SYSTEMCTL = """\
 cd "$RAFT_INSTALL_ROOT/run" || exit
@@ -37,7 +38,8 @@ case $* in
 enable*) echo enabled > "$unit" ;;
 disable*) rm "$unit" ;;
 reload*) kill -HUP "$pid" ;;
-stop*) runs && kill "$pid"; while runs; do sleep 0.05; done ;;
+stop*) runs && "${BEFORE_STOP:-true}" "${RAFT_INSTALL_ROOT##*.}" && kill "$pid"; while runs; do sleep 0.05; done ;;
+reboot) "$0" stop && cat /proc/sys/kernel/random/uuid > boot_id && exec "$0" start ;;
 start*) runs || exec python3 "${0%/*}/start.py" ;;
 esac
 exit 0
@@ -155,6 +157,7 @@ class Deployed(Cluster):
         root = self.directory / f"machines/{self.network}{number}"
         for name in ("etc", "opt", "run/systemd/system"):
             (root / name).mkdir(parents=True)
+        (root / "run/boot_id").write_text("first\n")
         self.nodes[number] = Service(number, root, 9101, 7101, is_serviced=True)
         self[number].environment = self.environment()
 

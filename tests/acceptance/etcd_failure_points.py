@@ -3,7 +3,7 @@
 A case breaks one run at one place, lets something happen meanwhile, and continues in one way. Then the
 faults end, and doctor's advice must lead to a healthy cluster. Every verdict comes from the members
 themselves. The places are the driver calls, steps and requests of a run without a fault, so a new step
-is covered without a change here.
+is covered without a change here. Before a kubelet ends a member, `stops.py` checks the quorum.
 
     python -m tests.acceptance.etcd_failure_points [--cases N] [--seed N] [--jobs N] [--after LOG] [TEXT …]
 
@@ -42,6 +42,7 @@ from tests.acceptance import etcd_faults, forked
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
+from tests.acceptance.stops import Stops, Voters
 
 forked.preload(etcd_faults.__name__, ControlPlane.__module__)
 
@@ -130,6 +131,11 @@ class Lab(ControlPlane):
         """The acknowledged keys, each with the id of the cluster that has acknowledged it."""
         self.may_lose: set[str] = set()
         """The keys that a confirmed plan gives up, if a restore then replaces their cluster."""
+        self.given_up: set[int] = set()
+        """The ids of the clusters that the operator has asked to replace with a snapshot."""
+        self.stops = Stops(self.voters_beside)
+        for number, kubelet in zip(self.clients, self._kubelets, strict=True):
+            kubelet.before_stop = functools.partial(self.stops.judge, number)
         for name, text in {"sh": _SH, "etcdutl": _ETCDUTL.format(Path(self.program).with_name("etcdutl"))}.items():
             (folder / "bin" / name).write_text(text, "utf-8")
             (folder / "bin" / name).chmod(0o755)
@@ -218,6 +224,8 @@ class Lab(ControlPlane):
     def type(self, line: str, before=None, **variables: str) -> tuple[int, str]:
         """Run raftctl, and do what it asks. After a typed command has failed, press Ctrl-C."""
         printed, types, env = "", True, self._environment | variables
+        if self.case.run == "restore" and line.startswith(self.line):
+            self.given_up |= {status.header.cluster for status in [*self.before.values(), *self.answers().values()]}
         with forked.Forked([*line.split(), *YES, *self._limits], env, before) as run:
             (self.folder / "raftctl.pid").write_text(str(run.pid), "utf-8")
             for text in run.lines:
@@ -236,6 +244,8 @@ class Lab(ControlPlane):
         self.log += f"$ raftctl {line}\n{printed}[exit {code}]\n"
         self.codes.append(code)
         assert (code != 1, "Traceback" not in printed) == (True, True)
+        self.run_kubelets()
+        self.stops.check()
         self.check_members()
         return code, printed
 
@@ -252,6 +262,21 @@ class Lab(ControlPlane):
         return next(map(read_run, sorted(self.folder.glob("state/runs/*.jsonl"))), None)
 
     # -- verdicts ----------------------------------------------------------------------------------
+
+    def voters_beside(self, number: int) -> Voters:
+        """Return the voters of a member's cluster. A restore may stop a cluster that is given up, or has no quorum."""
+        answers = self.answers(wait_s=4)
+        if number not in answers or (cluster := answers[number].header.cluster) in self.given_up:
+            return Voters([], {})
+        own = {one: status for one, status in answers.items() if status.header.cluster == cluster}
+        newest = max(own, key=lambda one: own[one].applied if not own[one].is_learner else -1)
+        numbers = {url: one for one, url in self.peers.items()}
+        members = members_of(self.ask(newest, "Cluster/MemberList") or b"")
+        assert members or own[number].is_learner, f"cp{newest} lists no members"
+        ids = {numbers[member.peer_urls[0]]: member.id for member in members if not member.is_learner}
+        up = {one: self.pid(one) for one, status in own.items() if ids.get(one) == status.header.member}
+        voters = Voters([sorted(ids)], up)
+        return Voters([], {}) if self.case.run in {"restore", "survivor"} and not voters.have_quorum() else voters
 
     def check_members(self) -> None:
         answers = self.answers()

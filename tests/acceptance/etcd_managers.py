@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -143,6 +144,7 @@ class Kubelet:
     """Runs a member for each manifest, and ends it when the manifest is gone or was moved."""
 
     def __init__(self, folder: Path, program: str) -> None:
+        self.before_stop: Callable[[], object] = bool
         self._folder = folder
         self._program = program
         self._manifests = folder / "manifests"
@@ -179,6 +181,8 @@ class Kubelet:
                 wanted[path.stem] = path.stat().st_ctime_ns, path.read_text("utf-8")
         for name in [name for name in self._running if name not in wanted or wanted[name][0] != self._changed_at[name]]:
             process = self._running.pop(name)
+            if process.poll() is None and not self._ended.is_set():
+                self.before_stop()
             process.send_signal(signal.SIGKILL if self._ended.is_set() else signal.SIGTERM)
             with suppress(subprocess.TimeoutExpired):
                 process.wait(1)  # the grace period

@@ -13,8 +13,8 @@ Without `--all`, every place gets every fault, and the other two parts are drawn
 outcome is judged by the nodes, never by what raftctl reports. After each case the faults stop, and
 `doctor --fix` must lead to a healthy cluster that has every acknowledged write.
 
-Exit code 0 must mean that the effect exists, and a rollback must leave the node running. No run may
-stop a node that the quorum needs.
+Exit code 0 must mean that the effect exists, and a rollback must leave the node running. No command may
+stop a node that the quorum needs, which `stops.py` checks at every stop.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)
@@ -31,7 +31,7 @@ import signal
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,6 +42,7 @@ from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Ran, missi
 from tests.acceptance.deployed import Deployed
 from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call, plant
 from tests.acceptance.service import with_commands
+from tests.acceptance.stops import Stops, Voters
 
 MEANWHILE = ("nothing", "node started by hand", "another voter dies", "a colleague finishes")
 THEN = ("the same command", "runs resume", "runs abort", "doctor --fix")
@@ -69,6 +70,15 @@ def cases(places, rng, *, is_all=False):
     return [Case(*first, *rest) for first in faults for rest in (rests if is_all else [rng.choice(rests)])]
 
 
+def _run_in(status):
+    return status["incarnation"], status["boot_count"], status["engine_starts"]
+
+
+def _newest(memberships):
+    stored = (one for one in memberships if one["log_id"])
+    return max(stored, key=lambda one: (one["log_id"]["term"], one["log_id"]["index"]), default=None)
+
+
 class Subject(abc.ABC):
     """One runbook with one driver, on a cluster of three voters that is kept from case to case.
 
@@ -79,11 +89,15 @@ class Subject(abc.ABC):
     cluster_type = Cluster
     is_automatic = True
     """Whether `doctor --fix` finishes its runs."""
+    bug = None
+    """A function that plants a bug in each raftctl, to test the campaign itself."""
 
     def __init__(self, directory, driver):
         self.cluster, self.driver = self.cluster_type(directory, self.count, **_RAFT), driver
         self.cluster.fork_nodes()
         self.target = self.other = self.load = None
+        self.stops = Stops(lambda _node: self.voters())
+        self._before_stop = self.cluster.directory / "before-stop"
 
     @abc.abstractmethod
     def prepare(self):
@@ -99,6 +113,7 @@ class Subject(abc.ABC):
     def serving(self):
         with ExitStack() as stack:
             stack.callback(self.cluster.end)
+            stack.enter_context(self.stops.announced_by(self._before_stop))
             self.begin()
             if self.driver == "command":
                 stack.enter_context(with_commands(self.cluster))
@@ -118,14 +133,31 @@ class Subject(abc.ABC):
     def engine_run(self, node):
         """Return what changes with each start of a node's engine; None if it does not run."""
         status = node.status() if node.answers() else None
-        return (
-            None
-            if status is None or status["state"] == "shutdown"
-            else (status["incarnation"], status["boot_count"], status["engine_starts"])
-        )
+        return None if status is None or status["state"] == "shutdown" else _run_in(status)
+
+    def voters(self):
+        """Ask every node. One that recovers stores entries but does not vote, so it counts only beside a leader."""
+        running = {}
+        for node in self.cluster:
+            with suppress(httpx.TransportError):
+                if (status := node.status())["state"] != "shutdown":
+                    running[node.node_id] = status
+        membership = _newest(status["membership"] for status in running.values())
+        if membership is None:
+            return Voters([], {})
+        has_leader = any(status["state"] == "leader" for status in running.values())
+        up = {
+            node: _run_in(status)
+            for node, status in running.items()
+            if any(node in voters for voters in membership["configs"])
+            and status["incarnation"] in membership["incarnations"].get(str(node), [status["incarnation"]])
+            and not status.get("excluded")
+            and (has_leader or not status["recovering"])
+        }
+        return Voters(membership["configs"], up)
 
     def serves(self, node):
-        """Return whether a node is a voter that the quorum can rest on."""
+        """Return whether a node is a voter without any trouble."""
         status = node.status() if self.engine_run(node) else None
         return (
             status is not None
@@ -170,16 +202,19 @@ class Subject(abc.ABC):
         cluster = self.cluster
         log = cluster.directory / "places"
         log.write_text("")
-        fault = functools.partial(
-            plant, cluster.directory, log, *(case[:2] if case else ("", "")), self.pid_file(self.target), wait_s=timeout_s
-        )
+        place, fault = case[:2] if case else ("", "")
+        pid_file, before = self.pid_file(self.target), self.voters().up
         done = forked.run(
             [*map(str, words), *SURE, "--timeout", f"{timeout_s:g}s"],
-            cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)),
-            fault,
+            cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine), BEFORE_STOP=str(self._before_stop)),
+            functools.partial(plant, cluster.directory, log, place, fault, pid_file, wait_s=timeout_s, bug=self.bug),
         )
         ran = Ran([*map(str, words)], done.returncode, done.stdout, done.stderr)
         cluster.ran.append(ran)
+        self.stops.check(ran.transcript())
+        for node, run in before.items() - self.stops.seen:
+            is_off = fault == "machine off" and node == self.target.node_id
+            assert is_off or self.engine_run(cluster[node]) == run, f"node {node} was stopped unseen\n{ran.transcript()}"
         assert ran.code != 1, ran.transcript()
         if ran.code != _KILLED and words[0] not in {"doctor", "verify"} and words[1] not in {"list", "plan"}:
             has_result = ran.code == 0 or (ran.code == 10 and ran.stdout)  # `storage_failed` is an error with code 10
@@ -273,16 +308,13 @@ def _try_once(subject, case):
                 subject.start(target)
             results.append(subject.raftctl(*words, "--override", "no-lock", machine="colleague"))
             _judge(subject, results[-1], must_run=ran_before)
-        is_needed = case.meanwhile == "another voter dies" and subject.serves(target)
         is_finished = results[0].code == _KILLED and results[-1].code == 0
         before = subject.engine_run(target)
         then = {"the same command": words, "doctor --fix": _FIX}.get(case.then) or (*case.then.split(), subject.last_run())
         results.append(subject.raftctl(*then))
-        if is_needed and isinstance(subject, Apply):  # it starts stopped nodes before it restarts any
-            is_needed = not subject.serves(other)
-        if is_needed or (is_finished and (then is not words or words[0] == "rejoin-node")):
-            why = "the quorum needed" if is_needed else "a colleague had finished with"
-            assert subject.engine_run(target) == before, f"a node was stopped that {why}\n{results[-1].transcript()}"
+        if is_finished and (then is not words or words[0] == "rejoin-node"):
+            why = "a node was stopped that a colleague had finished with"
+            assert subject.engine_run(target) == before, f"{why}\n{results[-1].transcript()}"
         if case.then != "doctor --fix":
             _judge(subject, results[-1], must_run=ran_before and not is_off)
     subject.heal(words)
@@ -348,6 +380,22 @@ class Restart(Subject):
         return self.engine_run(self.target) not in {None, self._before}
 
 
+class Reboot(Restart):
+    cluster_type = Deployed
+    is_automatic = False
+
+    def prepare(self):
+        words = super().prepare()
+        self._boot = self._boot_id()
+        return *words, "--reboot"
+
+    def has_effect(self):
+        return super().has_effect() and self._boot_id() != self._boot
+
+    def _boot_id(self):
+        return (self.target.directory / "run/boot_id").read_text()
+
+
 class Apply(Restart):
     """`cluster apply` with a new token for all machines, and a new setting for the leader."""
 
@@ -398,10 +446,7 @@ class Replace(Subject):
 
     @property
     def members(self):
-        views = [node.status()["membership"] for node in self.cluster if node.answers()]
-        newest = max(
-            (view for view in views if view["log_id"]), key=lambda view: (view["log_id"]["term"], view["log_id"]["index"])
-        )
+        newest = _newest(node.status()["membership"] for node in self.cluster if node.answers())
         return [self.cluster[int(node)] for node in newest["nodes"]]
 
     def prepare(self):
@@ -487,6 +532,7 @@ SUBJECTS = {
     "blank-command": (RejoinBlank, "command"),
     "restart-http": (Restart, "http"),
     "restart-command": (Restart, "command"),
+    "reboot": (Reboot, "ssh"),
     "apply": (Apply, "ssh"),
     "drain": (Drain, "http"),
     "replace": (Replace, "http"),
@@ -506,6 +552,7 @@ def _try_all(name, options):
                 left = [case for case in found if options.only in " ".join(case)][
                     options.seed % options.every :: options.every
                 ]
+                print(f"{name}: {len(left)} of {len(found)} cases to run", flush=True)
             while left:
                 case, begun = left.pop(0), time.monotonic()
                 try:

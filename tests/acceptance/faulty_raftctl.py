@@ -10,6 +10,7 @@ import functools
 import os
 import re
 import signal
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
@@ -39,12 +40,14 @@ CALLS = {
     ),
 }
 """The requests of steps, by client."""
+STOPPING = ("stop_raft", "retire")
+"""The requests that stop an engine. Like the stand-ins for service managers, they first run the program `$BEFORE_STOP`."""
 WAIT_S = 8.0
 """In place of the long waits for an effect that a fault has prevented."""
 
 
 def is_driver_call(place):
-    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$install"}
+    return place.partition("/")[2] in {*PRETENDED, "$stop", "$wipe", "$start", "$install", "$reboot"}
 
 
 class Fault:
@@ -92,16 +95,23 @@ class Fault:
                 os.kill(pid, signal.SIGKILL)
 
 
-def plant(directory, log, place, fault, pid_file, *, wait_s=WAIT_S):
+def plant(directory, log, place, fault, pid_file, *, wait_s=WAIT_S, bug=None):
     """Prepare this process. `pid_file` names the process of the node whose machine goes off."""
     os.chdir(directory)
+    if bug is not None:
+        bug()
     _install(Fault(log, place, fault, pid_file))
     command.SEEN_S = catch_up.STALL_S = rejoin_blank.ADMIT_S = rejoin.FOLLOW_S = wait_s
 
 
 def _install(fault):
-    def request(name, original, *arguments, **options):
-        return fault.call(name, lambda: original(*arguments, **options), PRETENDED.get(name), "storage_failed")
+    def request(name, original, client, *arguments, **options):
+        def act():
+            if name in STOPPING:
+                subprocess.run([os.environ["BEFORE_STOP"], str(arguments[0])], check=True)
+            return original(client, *arguments, **options)
+
+        return fault.call(name, act, PRETENDED.get(name), "storage_failed")
 
     def run_words(words, where, *arguments, **options):
         act = functools.partial(original_run_words, words, where, *arguments, **options)

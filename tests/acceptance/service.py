@@ -25,6 +25,7 @@ def runs():
         return False
 
 if verb == "stop" and runs():
+    subprocess.run([os.environ.get("BEFORE_STOP", "true"), name.removeprefix("n")], check=True)
     os.kill(pid, signal.SIGTERM)
     while runs():
         time.sleep(0.02)

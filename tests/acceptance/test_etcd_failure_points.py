@@ -49,6 +49,16 @@ def test_a_half_done_restore_leads_the_advice_and_stops_no_member_that_serves_it
         assert ([lab.pid(1), lab.pid(2)], len(lab.settle(3))) == (pids, 3)
 
 
+def test_a_driver_that_stops_a_second_member_fails_the_campaign(tmp_path: Path):
+    with Lab(tmp_path, Case("rejoin-cp2", "command")) as lab:
+        lab.prepare()
+        config, stop = tmp_path / "config.toml", f"{lab.script(2)} stop"
+        both = f"sh -c '{stop}; {lab.script(3)} stop; {lab.script(3)} start; exit 1'"
+        config.write_text(config.read_text("utf-8").replace(stop, both), "utf-8")
+        with pytest.raises(AssertionError, match="the quorum needed node 3"):
+            lab.type(lab.line)
+
+
 def test_a_member_that_starts_as_another_cluster_is_stopped_and_emptied_again(tmp_path: Path):
     with EtcdCluster(tmp_path) as cluster:
         cluster.form()
