@@ -48,6 +48,8 @@ def run(options: argparse.Namespace) -> int:
         directory=str(directory),
         environment=environment,
         timers={name: True for name, timer in TIMERS.items() if timer.token in files},
+        sender=f"raft-engine install {directory}",
+        copy="install",
         switches=True,
         allows_revoked=options.allow_revoked,
         dry_run=options.dry_run,

@@ -38,7 +38,7 @@ class _Guarded(abc.ABC):
         try:
             self._try(lambda: self._stream.write(text))
         except UnicodeEncodeError as error:  # the terminal does not use UTF-8, or a name is not valid UTF-8
-            shown = text.encode(error.encoding, "backslashreplace").decode(error.encoding)
+            shown = text.replace("→", "->").encode(error.encoding, "backslashreplace").decode(error.encoding)
             self._try(lambda: self._stream.write(shown))
         return len(text)
 

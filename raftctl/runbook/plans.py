@@ -91,6 +91,6 @@ def show_plan(session: Session, runbook: Runbook, plan: Plan, more: Mapping[str,
     """Print the plan as the result of a dry run. `more` has further JSON fields, such as the `run` that the
     plan continues.
     """
-    name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **(more or {})}
+    name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **plan.details, **(more or {})}
     shown = msgspec.structs.replace(plan, name=name, details=details)
     print_plans(session, [shown], [more["run"]] if more else ())

@@ -55,6 +55,8 @@ class Host:
     def __init__(self, directory, monkeypatch, capsys):
         self.root, self.calls, self.enabled, self._capsys = directory.resolve() / "machine", [], set(), capsys
         self.is_running, self.journal, self.inspected = False, [], {"problems": []}
+        self.broken, self.damage, self.last_command = set(), [], ()
+        """`broken` has the environments that do not start, and `damage` is what the current version finds in the data."""
         self.fatal_text = "\0"
         """The node does not start while its node.toml has this text."""
         self.etc, self.data = self.root / "etc/raft", self.root / "var/lib/raft"
@@ -78,7 +80,10 @@ class Host:
 
     def _run(self, words, **_options):
         output = error = ""
+        self.last_command = words
         match words:
+            case [Path() as program, *_] if program.parents[1] in self.broken:
+                error = "ModuleNotFoundError: No module named 'raft_engine'"
             case ["id", *_]:
                 output = str(os.getuid())
             case [_, "check-config", _, path]:
@@ -97,8 +102,9 @@ class Host:
                 self.is_running = verb == "start" and not error
             case ["journalctl", *_]:
                 output = "\n".join(map(json.dumps, self.journal))
-            case [*_, "inspect", _, "-o", "json"]:
-                output = json.dumps(self.inspected)
+            case [*_, program, "inspect", _, "-o", "json"]:
+                is_current = program == (self.root / "usr/local/bin/raft-engine").resolve()
+                output = json.dumps({"problems": self.damage} if is_current else self.inspected)
             case ["systemctl", verb, *units]:
                 self.calls.append(verb)
                 self.enabled |= {*units} if verb == "enable" else set()

@@ -205,15 +205,13 @@ def test_settings_are_written_into_any_form_of_toml(text, wanted):
     assert parse_settings(with_settings(text, wanted)) == wanted
 
 
-def test_a_new_version_replaces_only_unedited_units_and_an_earlier_one_is_refused(host):
+def test_a_new_version_replaces_only_unedited_units(host):
     host.install()
     units = host.root / "etc/systemd/system"
     append(units / "raft-backup.timer", "# ours")
     host.use("0.6.0")
     assert host.install()["needs_restart"]
     assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.6.0", "ours"]
-    host.use("0.5.1")
-    assert "0.6.0" in host.install(code=5)["error"]
 
 
 def test_a_token_in_the_directory_installs_its_timer(host):

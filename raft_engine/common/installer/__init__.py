@@ -9,14 +9,18 @@ from typing import Final
 
 _SHARED: Final = ("durable", "service_layout", "hosts", "token_lines")
 _OWN: Final = (
+    "differences",
     "machine",
     "software",
+    "formats",
     "settings",
     "record",
+    "origins",
     "service",
     "clients",
     "credentials",
     "data",
+    "due_settings",
     "timers",
     "rollback",
     "install",

@@ -31,6 +31,9 @@ def file_names(node: int) -> dict[str, str]:
 def intended(request: Request, settings: Settings) -> dict[str, str]:
     """Return the text that was sent for each such setting, or else that of its file."""
     names = {setting: name for setting, name in file_names(request.node).items() if setting in settings}
+    for setting in names:
+        if re.search("\n|-----BEGIN|sha256:", str(settings[setting])):  # a plan would print it as a path
+            raise InstallError(f"{setting} in node.toml has the content of a file; write the name of the file instead")
     return {setting: request.files.get(name, text_of(ETC / str(settings[setting]))) for setting, name in names.items()}
 
 

@@ -19,9 +19,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raft_engine.common.installer.credentials import intended, put_credentials
-from raft_engine.common.installer.data import check_move, check_node, directory_of, put_access, put_data, why_astray
-from raft_engine.common.installer.machine import ETC, ROOT, Changes, InstallError, Report, Request, run, text_of
+from raft_engine.common.installer.credentials import put_credentials
+from raft_engine.common.installer.data import check_node, directory_of, put_data
+from raft_engine.common.installer.differences import of_version
+from raft_engine.common.installer.due_settings import plan_settings
+from raft_engine.common.installer.formats import why_unreadable
+from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Report, Request, run
 from raft_engine.common.installer.record import RECORD_FILE, Record, load_record
 from raft_engine.common.installer.rollback import previous_of, roll_back
 from raft_engine.common.installer.service import Service, last_error, observe_service, try_to_start
@@ -29,16 +32,11 @@ from raft_engine.common.installer.settings import (
     RELOADED,
     SETTINGS_FILE,
     Settings,
-    described,
     differing,
-    merged,
     overlaid,
-    parse_settings,
     present_settings,
-    why_invalid,
-    with_settings,
 )
-from raft_engine.common.installer.software import current_environment, prepare, switch
+from raft_engine.common.installer.software import Software, current_environment, prepare, switch, version_in
 from raft_engine.common.installer.timers import put_timers
 from raft_engine.common.service_layout import SERVICE_UNIT, SERVICE_USER
 
@@ -74,9 +72,25 @@ def install(request: Request) -> Report:
         if changes.report.revoked and not request.allows_revoked:
             names = ", ".join(changes.report.revoked)
             raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, or --allow-revoked")
+        _check_approved(request, changes.report)
         if not request.dry_run:
             changes.make()
+            _sync(changes.report)
         return changes.report
+
+
+def _check_approved(request: Request, report: Report) -> None:
+    """Refuse to overwrite what the operator has not seen. A repeated request replaces less, and so it passes."""
+    if request.approved is not None and (unseen := [one for one in report.replaces if one not in request.approved]):
+        raise InstallError(
+            f"the machine changed after the plan was made, and is left as it is; the plan did not say: {'; '.join(unseen)}"
+        )
+
+
+def _sync(report: Report) -> None:
+    """Flush what useradd, chown and systemctl have written, also in an earlier call that was killed."""
+    data = [directory_of(report.settings)] if report.starts else []
+    run("sync", "--file-system", *filter(Path.exists, [ETC.parent, UNITS, *data]))
 
 
 def _current_record(request: Request, service: Service) -> Record:
@@ -84,10 +98,8 @@ def _current_record(request: Request, service: Service) -> Record:
     record, present = load_record(), present_settings()
     if known := record.sent | present:
         check_node(request, known.get("cluster"), known.get("node_id"), SETTINGS_FILE)
-    if record.previous is None:
-        return record
-    if record.sent and present and not record.is_complete:  # what a killed installation wrote is no edit
-        record = replace(record, sent=overlaid(record.sent, {name: present.get(name) for name in record.previous.settings}))
+    written = {name: value for name, value in record.writing.items() if present.get(name) == value}
+    record = replace(record, sent=overlaid(record.sent, written) if record.sent and present else record.sent, writing={})
     is_back = request.is_up and service.is_running and service.invocation != record.outdated
     return replace(record, previous=None) if is_back or not request.keeps_previous else record
 
@@ -95,28 +107,27 @@ def _current_record(request: Request, service: Service) -> Record:
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
     changes = Changes()
     report, present = changes.report, present_settings()
-    wanted, built = prepare(request, changes, cleanup)
+    software = prepare(request, changes, cleanup)
     if not run("id", "-u", SERVICE_USER, check=False):
         useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
         changes.add(f"create the user {SERVICE_USER}", useradd)
     first_write = len(changes.actions)
 
-    written, after = present, record
-    if sent := _choose_settings(request, present, record, built, report):
-        written = _put_settings(request, present, service, changes)
-        after = (
-            _with_sent(record, sent, written, report.settings) if "node.toml" in request.files or record.pending else record
-        )
+    written, after = plan_settings(request, record, service, software, present, changes)
     had, has_had = put_credentials(request, present, record.credentials, changes)
+    report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
 
     may_run = not report.problems and (request.is_member or not report.has_data)
-    report.starts = may_run and _is_to_start(request, service)
-    is_upgrade = current_environment() != wanted.resolve()
-    if switches := (request.switches or report.starts or not is_upgrade) and not report.problems:
-        switch(wanted, built, changes)
+    report.starts = may_run and service.is_to_start(request)
+    is_upgrade = current_environment() != software.wanted.resolve()
+    switches = (request.switches or report.starts or not is_upgrade) and not report.problems
+    if is_upgrade:
+        _report_version(request, software, report, switches=switches)
+    if switches:
+        switch(software.wanted, software.built, changes, all_links=not record.is_complete)
     edited = [name for name in differing(present, written) if not name.startswith(RELOADED)]
     if edited or (switches and is_upgrade):
         previous = previous_of(record, present, edited) if request.keeps_previous and present else None
@@ -125,13 +136,9 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     report.needs_restart = service.is_running and is_outdated
 
     after = replace(after, credentials=has_had, is_complete=True)
-    if changes.actions or after != load_record():
-        meanwhile = replace(after, sent=record.sent, pending=record.pending, credentials=had, is_complete=False)
-        changes.actions.insert(first_write, meanwhile.save)
-        changes.actions.append(partial(run, "systemctl", "daemon-reload"))
-        if service.is_running:
-            changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
-        changes.add(f"write {RECORD_FILE}", after.save)
+    writing = {name: written.get(name) for name in differing(present, written)}
+    meanwhile = replace(after, sent=record.sent, pending=record.pending, writing=writing, credentials=had, is_complete=False)
+    _put_record(meanwhile, after, service, changes, first_write)
     if report.starts:
         changes.add(f"start {SERVICE_UNIT}", partial(_start, request, after))
     if may_run and not service.is_enabled:
@@ -140,80 +147,31 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     return changes
 
 
-def _is_to_start(request: Request, service: Service) -> bool:
-    return service.is_new or (request.starts and not service.is_running)
+def _put_record(meanwhile: Record, after: Record, service: Service, changes: Changes, first_write: int) -> None:
+    """Enclose the changes between two records, and tell systemd and the node of them."""
+    stored = load_record()
+    changes.report.is_copy_behind = after.origins != stored.origins
+    if changes.actions or replace(after, origins=stored.origins) != stored:
+        changes.actions.insert(first_write, meanwhile.save)
+        changes.actions.append(partial(run, "systemctl", "daemon-reload"))
+        if service.is_running:
+            changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
+        changes.add(f"write {RECORD_FILE}", after.save)
+    elif changes.report.is_copy_behind:
+        changes.actions.append(after.save)
 
 
-def _choose_settings(request: Request, present: Settings, record: Record, built: Path, report: Report) -> Settings | None:
-    """Enter the intended settings into the report, and return those that were sent.
-
-    Return None if edits on the machine have made its file invalid. That file then stays as it is, and the
-    credentials are still installed.
-    """
-    text = text_of(SETTINGS_FILE)
-    sent = parse_settings(request.files.get("node.toml", "")) or record.pending or record.sent or present
-    if not (text or "node.toml" in request.files):
-        raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
-    report.settings = settings = merged(present, sent, record.sent)
-    why = "it is not TOML" if text and not present else why_invalid(settings, intended(request, settings), built)
-    if why:
-        if own := why_invalid(sent, intended(request, sent), built):
-            raise InstallError(f"the node would not start with these files ({own}); correct them")
-        report.settings = sent | settings
-        report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why}); correct that file")
-        return None
-    report.kept += [
-        f"{name} is {settings.get(name, 'not set')} in {SETTINGS_FILE}, instead of {sent.get(name, 'the default')}"
-        for name in differing(settings, sent)
-    ]
-    report.revoked += [
-        f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in settings.get("tls.refuse", ())
-    ]
-    return sent
-
-
-def _put_settings(request: Request, present: Settings, service: Service, changes: Changes) -> Settings:
-    """Add the change of node.toml that is due, and return the settings that the file then has."""
-    report = changes.report
-    written = settings = report.settings
-    old, new = directory_of(present or settings), directory_of(settings)
-    check_move(request, old, new, is_running=service.is_running)
-    if why := why_astray(request, new):
-        if old != new or not present:
-            raise InstallError(why)
-        report.problems.append(why)
-    if not present:
-        changes.put(SETTINGS_FILE, request.files["node.toml"])
-        return written
-
-    if report.problems or not (request.switches or _is_to_start(request, service)):
-        written = _without_restart(request, present, settings)
-    elif old != new and not service.is_new:
-        put_access(new, changes)
-    if names := differing(present, written):
-        changes.put(SETTINGS_FILE, with_settings(text_of(SETTINGS_FILE), written), described(written, names))
-        report.changes_credentials = any(name.startswith(RELOADED) for name in names)
-    if names := differing(written, settings):
-        report.at_restart.append(f"write {SETTINGS_FILE} ({described(settings, names)})")
-    return written
-
-
-def _without_restart(request: Request, present: Settings, settings: Settings) -> Settings:
-    """Return the present settings with the new [tls] and [security].
-
-    These sections wait too if they are valid only with the other new settings, or with the new software.
-    """
-    reloaded = {name: settings.get(name) for name in differing(present, settings) if name.startswith(RELOADED)}
-    mixed, environment = overlaid(present, reloaded), current_environment()
-    if reloaded and environment and why_invalid(mixed, intended(request, mixed), environment):
-        return present
-    return mixed
-
-
-def _with_sent(record: Record, sent: Settings, written: Settings, intended_settings: Settings) -> Record:
-    """Return the record with these settings as sent. One that waits keeps its value, so that it is not taken for an edit."""
-    waiting = {name: written.get(name) for name in differing(written, intended_settings)}
-    return replace(record, sent=overlaid(sent, waiting), pending=sent if waiting else {})
+def _report_version(request: Request, software: Software, report: Report, *, switches: bool) -> None:
+    """Enter the change of the software. Refuse an earlier version that cannot read the data, in the plan and at the switch."""
+    present = current_environment()
+    difference = of_version(version_in(present), report.version)
+    may_be_earlier = difference.is_downgrade or (present is not None and difference.old is None)
+    is_due = may_be_earlier and report.has_data and (switches or request.dry_run)
+    if is_due and (why := why_unreadable(software.built, directory_of(report.settings))):
+        raise InstallError(f"{why}; install a version that reads this format, or restore a backup on empty nodes")
+    report.differences.append(difference)
+    report.replaces += [f"replace the software in {present}"] if present else []
+    (report.changes if switches else report.at_restart).append(str(difference))
 
 
 def _check_addresses(settings: Settings) -> None:

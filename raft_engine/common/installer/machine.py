@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.common.durable import keep_attributes, sync, sync_directory
+from raft_engine.common.installer.differences import Difference
 from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_USER
 
 ROOT: Final = Path(os.environ.get("RAFT_INSTALL_ROOT", "/"))
@@ -32,6 +33,9 @@ class Request:
         directory: The node's directory on the machine, which may hold `data`. By default, it is in the caller's home.
         environment: The software's Python environment, relative to /opt. If it is empty, the software stays.
         wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
+        sender: The user, computer and directory that the files come from.
+        copy: The id of that copy of the cluster's directory.
+        approved: The `Report.replaces` of a confirmed plan. Nothing is changed if anything else would be replaced.
         timers: Whether to enable or disable a timer. A timer that is absent stays as it is.
         endpoints: The URLs for the timers' contexts.
         switches: Whether a running node uses the environment and all settings from its next start. Otherwise it
@@ -50,6 +54,9 @@ class Request:
     directory: str = ""
     environment: str = ""
     wheels: dict[str, str] = field(default_factory=dict, repr=False)
+    sender: str = ""
+    copy: str = ""
+    approved: list[str] | None = None
     timers: dict[str, bool] = field(default_factory=dict)
     endpoints: list[str] = field(default_factory=list)
     switches: bool = False
@@ -68,6 +75,10 @@ class Report:
 
     Attributes:
         at_restart: The changes that wait for the node's restart.
+        differences: The settings and the version that change, now or at that restart.
+        replaces: A phrase for each setting, environment and revocation that would be overwritten.
+        is_copy_behind: Whether the machine has yet to record that the sender's copy has its settings.
+        is_broken: Whether the machine's present software does not start.
         kept: The edits on the machine that stay in place of what was sent.
         problems: What could not be installed, although the rest was.
         revoked: The credentials that would return after they were removed.
@@ -82,6 +93,10 @@ class Report:
 
     changes: list[str] = field(default_factory=list)
     at_restart: list[str] = field(default_factory=list)
+    differences: list[Difference] = field(default_factory=list)
+    replaces: list[str] = field(default_factory=list)
+    is_copy_behind: bool = False
+    is_broken: bool = False
     kept: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     revoked: list[str] = field(default_factory=list)

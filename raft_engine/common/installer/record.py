@@ -35,12 +35,29 @@ class Previous:
 
 
 @dataclass(frozen=True)
+class Origin:
+    """Where a value of a setting came from. None is the default value.
+
+    Attributes:
+        by: The sender of the request that brought the value, and `at` is its time. Version 0.5 recorded neither.
+        copies: The ids of the copies of the cluster's directory that were applied with this value since then.
+    """
+
+    value: Any = None
+    by: str | None = None
+    at: str | None = None
+    copies: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
 class Record:
     """The content of the file.
 
     Attributes:
         sent: The settings that were installed last. Where node.toml differs from them, it was edited.
         pending: All settings that were sent last, if some of them wait for the node's restart.
+        writing: The values that are being written, so that those of a killed installation are not taken for edits.
+        origins: The latest values of each setting, and where they came from.
         credentials: A name for every token and certificate that the machine has had, and the ids of the revoked
             ones, so that none returns unnoticed.
         outdated: systemd's id of a start of the service after which its software or settings were changed.
@@ -49,7 +66,9 @@ class Record:
 
     sent: Settings = field(default_factory=dict)
     pending: Settings = field(default_factory=dict)
+    writing: Settings = field(default_factory=dict)
     previous: Previous | None = None
+    origins: dict[str, list[Origin]] = field(default_factory=dict)
     credentials: list[str] = field(default_factory=list)
     outdated: str = ""
     is_complete: bool = False
@@ -63,10 +82,12 @@ def load_record() -> Record:
         values = _known(json.loads(text_of(RECORD_FILE)), Record)
         if values.get("previous") is not None:
             values["previous"] = Previous(**_known(values["previous"], Previous))
+        origins = dict(values.get("origins", {}))
+        values["origins"] = {name: [Origin(**_known(one, Origin)) for one in origins[name]] for name in origins}
     except (ValueError, TypeError):
         return Record()
     return Record(**values)
 
 
-def _known(stored: dict[str, Any], kind: type[Record | Previous]) -> dict[str, Any]:
+def _known(stored: dict[str, Any], kind: type[Record | Previous | Origin]) -> dict[str, Any]:
     return {one.name: stored[one.name] for one in fields(kind) if one.name in stored}

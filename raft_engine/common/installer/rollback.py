@@ -5,7 +5,6 @@ Credentials, [tls] and [security] are never put back, because that could admit a
 
 from __future__ import annotations
 
-import json
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -13,20 +12,20 @@ from typing import Final
 
 from raft_engine.common.installer.credentials import intended
 from raft_engine.common.installer.data import boot_count_in, directory_of, is_copy, put_access
-from raft_engine.common.installer.machine import Changes, Report, Request, run, text_of
+from raft_engine.common.installer.formats import why_unreadable
+from raft_engine.common.installer.machine import Changes, Report, Request, run
 from raft_engine.common.installer.record import Previous, Record
 from raft_engine.common.installer.service import Service, last_error, try_to_start
 from raft_engine.common.installer.settings import (
     SETTINGS_FILE,
     Settings,
-    described,
     overlaid,
     present_settings,
+    put_settings,
     why_invalid,
-    with_settings,
 )
-from raft_engine.common.installer.software import current_environment, switch, version_in
-from raft_engine.common.service_layout import SERVICE_UNIT, SERVICE_USER
+from raft_engine.common.installer.software import current_environment, switch, version_in, why_broken
+from raft_engine.common.service_layout import SERVICE_UNIT
 
 _RECENT_S: Final = 300.0
 """How far back the log is read if the node was restarted without a change."""
@@ -62,7 +61,7 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     if not is_untouched:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
     values = _put_back(replace(request, files={}), previous, changes)
-    replace(record, is_complete=False).save()
+    replace(record, writing=values, is_complete=False).save()
     changes.make()
     run("systemctl", "daemon-reload")
     sent = overlaid(record.sent, values) if record.sent else {}
@@ -93,7 +92,7 @@ def _put_back(request: Request, previous: Previous, changes: Changes) -> Setting
         switch(environment, environment, changes, all_links=True)
     if "data_dir" in values:
         put_access(directory_of(settings), changes)
-    changes.put(SETTINGS_FILE, with_settings(text_of(SETTINGS_FILE), settings), described(settings, values))
+    put_settings(present, settings, changes)
     return values
 
 
@@ -102,14 +101,11 @@ def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
     environment, data = Path(previous.environment), directory_of(settings)
     if not (previous.environment and (environment / "bin/raft-engine").exists()):
         return "the previous software is gone"
+    if why := why_broken(environment):
+        return f"the previous software does not start ({why})"
     version = f"version {version_in(environment)}"
     if why := why_invalid(settings, intended(request, settings), environment):
         return f"{version} does not accept the settings ({why})"
     if boot_count_in(data) == previous.boot_count:
         return ""
-    inspected = run("sudo", "-u", SERVICE_USER, environment / "bin/raft-engine", "inspect", data, "-o", "json", check=False)
-    try:
-        kinds = {problem["kind"] for problem in json.loads(inspected)["problems"]}
-    except (ValueError, LookupError, TypeError):
-        return f"{version} cannot inspect {data}"
-    return f"{version} cannot read the new format of {data}" if "newer_format" in kinds else ""
+    return why_unreadable(environment, data)

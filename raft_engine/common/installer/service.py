@@ -6,7 +6,7 @@ import json
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from raft_engine.common.installer.machine import InstallError, property_of, run
+from raft_engine.common.installer.machine import InstallError, Request, property_of, run
 from raft_engine.common.service_layout import SERVICE_UNIT
 
 _ERROR_PRIORITY: Final = 3
@@ -23,6 +23,9 @@ class Service(NamedTuple):
     @property
     def is_new(self) -> bool:
         return not (self.is_running or self.is_enabled)
+
+    def is_to_start(self, request: Request) -> bool:
+        return self.is_new or (request.starts and not self.is_running)
 
 
 def observe_service() -> Service:

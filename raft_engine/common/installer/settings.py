@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import tempfile
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import reduce
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.common.installer.machine import ETC, ROOT, InstallError, run, text_of
+from raft_engine.common.installer.differences import of_setting
+from raft_engine.common.installer.machine import ETC, ROOT, Changes, InstallError, run, text_of
 
 Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""
@@ -54,8 +55,9 @@ def overlaid(settings: Settings, values: Settings) -> Settings:
     return {name: value for name, value in (settings | values).items() if value is not None}
 
 
-def described(settings: Settings, names: Iterable[str]) -> str:
-    return ", ".join(f"{name} = {settings.get(name, 'the default')}" for name in names)
+def described(old: Settings, new: Settings) -> list[str]:
+    """Return a line of a plan for each setting that differs."""
+    return [str(of_setting(name, old.get(name), new.get(name))) for name in differing(old, new)]
 
 
 def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
@@ -73,7 +75,7 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
 
 def with_settings(text: str, settings: Settings) -> str:
     """Return a node.toml with other settings and the same comments."""
-    import tomlkit  # a machine that has a node.toml runs this code in the node's environment
+    import tomlkit  # on a machine, it comes from the node's environment: see `borrow_packages`
 
     document: Any = tomlkit.parse(text)
     for name in differing(parse_settings(text), settings):
@@ -88,6 +90,13 @@ def with_settings(text: str, settings: Settings) -> str:
     return tomlkit.dumps(document)
 
 
+def put_settings(present: Settings, settings: Settings, changes: Changes) -> None:
+    """Add the change that gives the machine's node.toml these settings."""
+    if lines := described(present, settings):
+        changes.report.changes += lines
+        changes.put(SETTINGS_FILE, with_settings(text_of(SETTINGS_FILE), settings))
+
+
 def why_invalid(settings: Settings, credentials: Mapping[str, str], environment: Path) -> str:
     """Return why the version in `environment` would not start, or "". `credentials` has the text of each setting's file."""
     with tempfile.TemporaryDirectory(prefix="raft-", dir=ROOT / "run") as directory:
@@ -98,6 +107,6 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
             Path(directory, name).write_text(text, "utf-8")
         try:
             run(environment / "bin/raft-engine", "check-config", "--config", Path(directory, "node.toml"))
-        except InstallError as error:
+        except (InstallError, OSError) as error:
             return str(error)
     return ""

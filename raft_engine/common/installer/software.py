@@ -7,12 +7,13 @@ import importlib.util
 import platform
 import re
 import shutil
+import site
 import sys
 import sysconfig
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.common.installer.machine import ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
 from raft_engine.common.service_layout import SERVICE_UNIT
@@ -24,10 +25,18 @@ _SPACE_BYTES: Final = 200_000_000
 """An environment takes about half of this."""
 
 
+class Software(NamedTuple):
+    """The intended environment, and where its files are now. One that does not start cannot check any settings."""
+
+    wanted: Path
+    built: Path
+    starts: bool = True
+
+
 def current_environment() -> Path | None:
     """Return the environment that the service uses at its next start."""
     program = _BIN / "raft-engine"
-    return program.resolve().parents[1] if program.exists() else None
+    return program.resolve().parents[1] if program.is_symlink() or program.exists() else None
 
 
 def version_in(environment: Path | None) -> str:
@@ -35,32 +44,83 @@ def version_in(environment: Path | None) -> str:
     return next((path.stem.removeprefix("raftctl-") for path in found), "")
 
 
-def release_of(version: str) -> list[int]:
-    """Return the first three numbers of a version, for comparisons."""
-    return [int(number) for number in re.findall("[0-9]+", version)[:3]]
+def why_broken(environment: Path) -> str:
+    """Return why the program of an environment does not start, as after an upgrade of Python, or ""."""
+    try:
+        run(environment / "bin/raft-engine", "--version")
+    except InstallError as error:
+        return re.sub(r".* (?=\w+Error: )", "", str(error))  # without the last line of a traceback's code
+    except OSError as error:
+        return str(error.strerror)
+    return ""
 
 
-def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> tuple[Path, Path]:
-    """Return the intended environment, and where its files are now. A missing environment is built.
+def borrow_packages(environment: Path) -> bool:
+    """Return whether tomlkit can be imported. It is pure Python, so that of another Python's environment serves too."""
+    if importlib.util.find_spec("tomlkit") is None:
+        for packages in environment.glob("lib*/python*/*-packages"):
+            site.addsitedir(str(packages))
+    return importlib.util.find_spec("tomlkit") is not None
+
+
+def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
+    """Return the intended software. An environment that is missing, or does not start, is built.
+
+    If broken software cannot be replaced, that is only a problem in the report, so that revocations still arrive.
+    """
+    report, present = changes.report, current_environment()
+    why = why_broken(present) if present else ""
+    report.is_broken = bool(why)
+    try:
+        software = _installed(request, None if why else present) or _new(request, changes, cleanup)
+    except InstallError as error:
+        if present is None or not why:
+            raise
+        report.problems.append(f"the software in {present} does not start ({why}); {error}")
+        software = Software(present, present, starts=False)
+    report.version = version_in(software.built)
+    if software.starts and not (software.built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
+        raise InstallError(f"{software.built / _SHIPPED_UNITS} has no units; install the package without pip's option -e")
+    return software
+
+
+def _places(request: Request) -> list[Path]:
+    """Return where the requested package may be. There are two places, because a node may still run from a broken one."""
+    return [OPT / request.environment, OPT / f"{request.environment}-rebuilt"]
+
+
+def _installed(request: Request, working: Path | None) -> Software | None:
+    """Return the requested software if it is there and starts. `working` is the current environment, if that starts."""
+    if working and (not request.environment or working in [place.resolve() for place in _places(request)]):
+        return Software(working, working)
+    for place in _places(request) if request.environment else ():
+        is_there = (place / "complete").exists() if request.wheels else place.exists()
+        if is_there and not why_broken(place):
+            return Software(place, place)
+    return None
+
+
+def _new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
+    """Build the requested software beside the current one.
 
     A dry run builds it in another place, which `cleanup` removes. Only that shows whether the wheels are
     complete and fit this machine, and whether the new version accepts the settings.
     """
-    built = wanted = OPT / request.environment if request.environment else current_environment()
-    if built is None or wanted is None:
-        raise InstallError("the software is not installed yet; add --package with a wheel, or a directory of wheels")
-    if request.wheels and not (wanted / "complete").exists():
-        changes.add(f"install the package in {wanted}")
-        if request.dry_run:
-            built = OPT / ".raft-trial"
-            cleanup.callback(shutil.rmtree, built, ignore_errors=True)
+    if not request.wheels:
+        raise InstallError(f"to install the software, add --package with wheels for {_platform()}")
+    wanted = next(place for place in _places(request) if place.resolve() != current_environment())
+    built = OPT / ".raft-trial" if request.dry_run else wanted
+    with ExitStack() as unfinished:
+        (cleanup if request.dry_run else unfinished).callback(shutil.rmtree, built, ignore_errors=True)
         _build(built, request)
-    changes.report.version, present = version_in(built), version_in(current_environment())
-    if release_of(changes.report.version)[:2] < release_of(present)[:2]:
-        raise InstallError(f"version {present} may have converted the data; install that version or a later one")
-    if not (built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
-        raise InstallError(f"{built / _SHIPPED_UNITS} has no units; install the package without pip's option -e")
-    return wanted, built
+        unfinished.pop_all()
+    reason = ", because the present software does not start" if changes.report.is_broken else ""
+    changes.add(f"install the package in {wanted}{reason}")
+    return Software(wanted, built)
+
+
+def _platform() -> str:
+    return f"Python {platform.python_version()} on Linux {platform.machine()}"
 
 
 def _build(environment: Path, request: Request) -> None:
@@ -83,9 +143,11 @@ def _build(environment: Path, request: Request) -> None:
     except InstallError as error:
         raise InstallError(
             f"the package cannot be installed ({error}); pass a directory with the wheels of the package and its "
-            f"dependencies, built by `pip wheel` for Python {platform.python_version()} on Linux {platform.machine()}"
+            f"dependencies, built by `pip wheel` for {_platform()}; one directory may hold the wheels for several Pythons"
         ) from error
     shutil.rmtree(wheels)
+    if why := why_broken(environment):
+        raise InstallError(f"the package does not start with {_platform()} ({why}); pass another package")
     if not request.dry_run:
         run("sync", "--file-system", environment)
         (environment / "complete").touch()

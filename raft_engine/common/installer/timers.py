@@ -7,8 +7,8 @@ import json
 from functools import partial
 from typing import Final, NamedTuple
 
+from raft_engine.common.installer.differences import release_of
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, property_of, run, text_of
-from raft_engine.common.installer.software import release_of
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
 
@@ -33,7 +33,7 @@ def put_timers(request: Request, changes: Changes) -> None:
     """Add the changes of the timers. An enabled timer always gets the present endpoints."""
     report = changes.report
     cluster = report.settings["cluster"]
-    if request.timers.get("repairs") and release_of(report.version) < [0, 5]:
+    if request.timers.get("repairs") and report.version and release_of(report.version) < [0, 5]:
         raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
     for name, timer in TIMERS.items():
         unit, token, context = timer.unit.format(cluster), ETC / timer.token, text_of(ETC / timer.context)

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.common.installer import MODULES
+from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
-from raft_engine.common.installer.software import release_of
 from raftctl.client.parallel import ParallelCalls
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -61,7 +61,7 @@ def read_package(path: Path) -> Package:
     if not own:
         hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."
         raise usage(f"--package: {path} is neither a wheel of raftctl nor a directory with one", hint)
-    version = max(own.values(), key=release_of)
+    version = max(own.values(), key=version_order)
     files = [file for file in files if own.get(file, version) == version]
     try:
         wheels = {file.name: base64.b64encode(read_bytes(file, _WHEEL_BYTES_MAX)).decode() for file in files}

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import msgspec
 
@@ -26,6 +27,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.runbook.apply.replaced import differences_in, no_downgrade, settings_known
 from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart, restart_order
 from raftctl.runbook.framework import Plan
@@ -64,6 +66,9 @@ class ApplyState(RestartState, kw_only=True):
         revoked: The ids of the strays that are revoked.
         undecided: The label of each stray that the run has left on a machine, by its id.
         changes: The planned changes of each machine.
+        differences: The old and new values of the plan, for the result.
+        approved: What the run may overwrite on each machine.
+        broken: The nodes whose present software does not start.
         left: Why a node is not as intended.
     """
 
@@ -78,6 +83,9 @@ class ApplyState(RestartState, kw_only=True):
     undecided: dict[str, str] = msgspec.field(default={})
     forms: bool = False
     changes: dict[int, list[str]] = msgspec.field(default={})
+    differences: list[dict[str, Any]] = msgspec.field(default=[])
+    approved: dict[int, list[str]] = msgspec.field(default={})
+    broken: list[int] = msgspec.field(default=[])
     left: dict[int, str] = msgspec.field(default={})
 
     @property
@@ -133,10 +141,14 @@ class Survey:
             kept=[one.id for one in self.strays.kept],
             revoked=[one.id for one in self.strays.revoked],
             changes={node: one.changes for node, one in reports.items() if one.changes},
+            differences=differences_in(reports),
+            approved={node: one.replaces for node, one in reports.items()},
+            broken=[node for node, one in reports.items() if one.is_broken],
             left={node: error.message for node, error in self.errors.items()},
         )
         findings = [self._machines_ready(observed, forms=state.forms), self._stays_revoked()]
         findings += self._credentials_known()
+        findings += [*settings_known(reports), *no_downgrade(reports, state.cluster)]
         steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
         steps += [self._token_sentence(name) for name in state.new_tokens]
@@ -146,13 +158,15 @@ class Survey:
         waiting = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
         steps += _grouped("one at a time, at the restart of", waiting)
         state.changes |= {node: [*reports[node].changes, *lines] for node, lines in waiting.items()}
+        later = {node: one.at_restart for node, one in reports.items() if node not in state.order}
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *rules],
             steps=[*steps, *restarts, "check that each node uses its version, settings, certificate and tokens"],
-            notes=[*ended_drains(observed, state.order), *self._notes()],
+            notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", later), *self._notes()],
             tier=Tier.MODERATE if state.has_work else Tier.MILD,
             has_work=state.has_work,
+            details={"differences": state.differences},
             state=state,
         )
 

@@ -87,7 +87,7 @@ class Restart:
         """Leave the node running. If it has come back, it keeps the change."""
         if self.plain.name in run.progress.done:
             with suppress(CtlError):  # otherwise the next run tells the machine
-                self._send(run, replace(self.request, is_up=True))
+                self._send(run, replace(self.request, is_up=True, approved=None))
             run.note(f"node {self._node} has come back, and keeps the change")
         else:
             self._put_back(run)

@@ -32,8 +32,9 @@ from raftctl.credentials.tokens import TOKENS_FILE, new_token
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
-from raftctl.runbook.apply.evidence import outdated_settings, why_not_applied
+from raftctl.runbook.apply.evidence import why_not_applied
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
+from raftctl.runbook.apply.replaced import add_unused, copy_id, sender_of
 from raftctl.runbook.apply.restart import Restart, takes_part
 from raftctl.runbook.apply.strays import how_to_decide, strays_in
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
@@ -103,6 +104,9 @@ class Apply(Runbook):
             starts=with_files and node in self.state.starts,
             is_member=self.state.urls[node] in self.state.endpoints,
             keeps_previous=True,
+            sender=sender_of(self._folder.path) if with_files else "",
+            copy=copy_id(self._folder.path) if with_files else "",
+            approved=self.state.approved.get(node),
         )
 
     # -- the plan ----------------------------------------------------------------------------------
@@ -143,8 +147,8 @@ class Apply(Runbook):
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
         for node, report in reports.items():
-            if node in used and (status := observed.status(node)) is not None:
-                report.needs_restart |= status.version != report.version or bool(outdated_settings(report, used[node]))
+            if node in used and not report.problems and (status := observed.status(node)) is not None:
+                add_unused(report, status.version, used[node])
         return Survey(self.params, self._folder, self.state, reports, errors)
 
     # -- the steps ---------------------------------------------------------------------------------
@@ -162,6 +166,8 @@ class Apply(Runbook):
 
     def _restart_of(self, node: int) -> Step:
         plain = self.state.rolling_restart(self.params.timeout_s).step_of(node)
+        if node in self.state.broken:  # the driver would try the software that this step replaces
+            plain = msgspec.structs.replace(plain, try_tools=lambda _run: None)
         return Restart(plain, self._request(node), self._deliver, self.command, self.params.timeout_s).step
 
     def _deliver(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
@@ -236,8 +242,12 @@ class Apply(Runbook):
             if (members := self._members(observed)).keys() == self.state.urls.keys():
                 run.session.engine.init(members, wait_s=WAIT_S)
 
-        reach(run, lambda observed: bool(observed.membership.configs), init, "no cluster was formed", told_by=ALL_NODES)
-        run.session.pin_context(wait_until_healthy(run, self.params.timeout_s))
+        try:
+            reach(run, lambda observed: bool(observed.membership.configs), init, "no cluster was formed", told_by=ALL_NODES)
+            run.session.pin_context(wait_until_healthy(run, self.params.timeout_s))
+        except CtlError as error:
+            error.add_hint("check that firewalls let the machines reach each other at the port of listen.raft")
+            raise
         return ""
 
     def _check(self, run: Run) -> str:
@@ -245,6 +255,7 @@ class Apply(Runbook):
         state, session = self.state, run.session
         if self._survey is not None and not state.has_work:
             reports = self._survey.reports
+            self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
         else:
             observed = run.client.observe()
             requests = {
@@ -265,6 +276,11 @@ class Apply(Runbook):
         if state.left or state.undecided:
             session.exit_code = ExitCode.DEGRADED
         return ""
+
+    def _introduce_copy(self, nodes: list[int]) -> None:
+        """Let machines record that this copy has their settings, as after a pull. A failure costs only a later warning."""
+        if nodes and self._digest() == self.state.digest:
+            deliver(self.state.urls, {node: replace(self._request(node, with_files=True), wheels={}) for node in nodes})
 
     def _why_not_as_planned(self, node: int, report: Report) -> str:
         """Return a sentence if an edit, or a colleague's command, has changed a machine's settings during the run."""
@@ -302,7 +318,7 @@ class Apply(Runbook):
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
         applied = [node for node in state.urls if node not in state.left]
-        done = {"changes": state.changes, "formed": state.forms, "restarted": state.order}
+        done = {"changes": state.changes, "differences": state.differences, "formed": state.forms, "restarted": state.order}
         return {"changed": state.has_work, "applied": applied, "left": state.left, "undecided": state.undecided, **done}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:

@@ -1,0 +1,76 @@
+"""The old and the new value of a setting or of the version, as a plan shows them."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+
+VERSION: Final = "version"
+"""The name of the difference in the software. No setting has this name."""
+_STAGES: Final = ("dev", "a", "b", "rc", "", "post")
+
+
+@dataclass(frozen=True)
+class Difference:
+    """One value that an installation replaces.
+
+    Attributes:
+        old: The value without secrets. None is a setting's default, or software that is missing. So it is in `new`.
+        is_pending: Whether the old value was installed, but still waits for the node's restart.
+        is_foreign: Whether the old value came from another copy of the cluster's directory, or from an unknown
+            one, after the sender's copy was last applied.
+        applied_by: The user, computer and directory that a foreign value came from, if they are known.
+        applied_at: The time of that installation, in ISO 8601.
+    """
+
+    name: str
+    old: Any
+    new: Any
+    is_downgrade: bool = False
+    is_pending: bool = False
+    is_foreign: bool = False
+    applied_by: str | None = None
+    applied_at: str | None = None
+
+    def __str__(self) -> str:
+        if self.name != VERSION:
+            pending = " (not yet in use)" if self.is_pending else ""
+            return f"set {self.name}: {shown(self.old)}{pending} → {shown(self.new)}"
+        if self.old is None:
+            return f"set the version: none → {self.new}"
+        if self.old == self.new:
+            return f"switch to another build: {self.old} → {self.new}"
+        return f"{'downgrade' if self.is_downgrade else 'upgrade'}: {self.old} → {self.new}"
+
+
+def of_setting(name: str, old: object, new: object) -> Difference:
+    return Difference(name, _without_secrets(old), _without_secrets(new))
+
+
+def of_version(old: str, new: str) -> Difference:
+    return Difference(VERSION, old or None, new, is_downgrade=version_order(new) < version_order(old))
+
+
+def shown(value: object) -> str:
+    """Return a setting's value as node.toml has it, but without secrets."""
+    return "default" if value is None else json.dumps(_without_secrets(value), default=str, ensure_ascii=False)
+
+
+def _without_secrets(value: object) -> object:
+    """Settings only name the files with secrets, but an address may have been written with a login."""
+    if isinstance(value, list):
+        return [_without_secrets(one) for one in value]
+    return re.sub(r"(?<=://).*@|^[^/]*:[^/]*@", "***@", value) if isinstance(value, str) else value
+
+
+def release_of(version: str) -> list[int]:
+    """Return the numbers with which a version begins."""
+    return [int(number) for number in re.split("[^0-9.]", version)[0].split(".") if number]
+
+
+def version_order(version: str) -> tuple[list[int], list[tuple[int, int]]]:
+    """Return the key that sorts the versions of wheels, with a pre-release before its release (PEP 440)."""
+    stages = re.findall("(dev|a|b|rc|post)([0-9]+)", version.partition("+")[0])
+    return release_of(version), [(_STAGES.index(stage), int(number)) for stage, number in [*stages, ("", "0")]]

@@ -1,0 +1,39 @@
+"""Asks an earlier version whether it can read a node's data. The stored formats decide, and no version number."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from raft_engine.common.installer.machine import run
+from raft_engine.common.installer.software import current_environment, version_in
+from raft_engine.common.service_layout import SERVICE_USER
+
+
+def why_unreadable(environment: Path, data: Path) -> str:
+    """Return why the version in `environment` must not get this data, or "". The node may be running.
+
+    Released versions report a database of a later format as damaged. So every problem counts, unless the present
+    version finds one in the same part of the data: that is damage, and no reason to keep the present version.
+    """
+    version = f"version {version_in(environment)}"
+    problems = _problems(environment, data)
+    if problems is None:
+        return f"{version} cannot inspect {data}"
+    present = current_environment()
+    damage = _problems(present, data) if problems and present else None
+    damaged_parts = {one.get("part") for one in damage or ()}
+    for one in problems:
+        if one.get("kind") == "newer_format" or one.get("part") not in damaged_parts:
+            return f"{version} cannot read {one.get('path', data)} ({one.get('message')})"
+    return ""
+
+
+def _problems(environment: Path, data: Path) -> list[dict[str, Any]] | None:
+    """Return what `raft-engine inspect` finds, or None if it makes no report. It changes no file."""
+    report = run("sudo", "-u", SERVICE_USER, environment / "bin/raft-engine", "inspect", data, "-o", "json", check=False)
+    try:
+        return list(json.loads(report)["problems"])
+    except (ValueError, LookupError, TypeError):
+        return None

@@ -1,0 +1,77 @@
+"""What `cluster apply` replaces on the machines, and the warnings of a downgrade and of a colleague's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from raft_engine.common.installer.differences import Difference, of_setting, of_version, release_of, shown
+from raft_engine.common.installer.machine import Report
+from raftctl.checks.findings import Finding, warning
+from raftctl.client.unconfirmed_changes import operator_and_host
+from raftctl.cluster.models import NodeSettings
+from raftctl.errors import CtlError
+from raftctl.runbook.apply.delivery import digest_of
+from raftctl.runbook.apply.evidence import outdated_settings
+from raftctl.text import listed, printable
+
+
+def sender_of(certificates: Path) -> str:
+    """Return how a colleague's plan names this copy of the cluster's directory."""
+    return printable(f"{operator_and_host()}:{certificates.resolve().parent}")
+
+
+def copy_id(certificates: Path) -> str:
+    """Return the id of this copy. A pull keeps it. A fresh checkout or a restored copy has another, also at the same path."""
+    return digest_of([sender_of(certificates), certificates.stat().st_ino])[:12]
+
+
+def add_unused(report: Report, version: str, used: NodeSettings | CtlError) -> None:
+    """Add what the machine has already, but its running node does not use yet, as after an interrupted run."""
+    unused = [of_version(version, report.version)] if version != report.version else []
+    if isinstance(used, NodeSettings):
+        unused += [of_setting(name, used.settings[name], report.settings[name]) for name in outdated_settings(report, used)]
+    report.needs_restart |= bool(unused)
+    planned = {one.name for one in report.differences}
+    for one in unused:
+        if one.name not in planned:
+            report.differences.append(one)
+            report.at_restart.append(str(one))
+
+
+def differences_in(reports: Mapping[int, Report]) -> list[dict[str, Any]]:
+    """Return the JSON field `differences`."""
+    return [{"node": node, **asdict(one)} for node, report in reports.items() for one in report.differences]
+
+
+def no_downgrade(reports: Mapping[int, Report], cluster: str) -> list[Finding]:
+    downgrades = [one for report in reports.values() for one in report.differences if one.is_downgrade]
+    if not downgrades:
+        return []
+    measured = f"this is a downgrade, {listed(dict.fromkeys(f'{one.old} → {one.new}' for one in downgrades))}"
+    has_repairs = any("repairs" in report.timers for report in reports.values())
+    if has_repairs and "-" in cluster and release_of(downgrades[0].new) < [0, 5]:
+        measured += "; that version's timer for repairs fails if the cluster's name has a hyphen"
+    return [warning("no-downgrade", printable(measured), "the installed version or a later one")]
+
+
+def settings_known(reports: Mapping[int, Report]) -> list[Finding]:
+    by_sender: dict[str | None, list[Difference]] = {}
+    for report in reports.values():
+        for one in report.differences:
+            if one.is_foreign:
+                by_sender.setdefault(one.applied_by, []).append(one)
+    if not by_sender:
+        return []
+    measured = "; ".join(_replaces(sender, differences) for sender, differences in by_sender.items())
+    return [warning("settings-known", printable(measured), "a copy that has your colleagues' changes")]
+
+
+def _replaces(sender: str | None, differences: list[Difference]) -> str:
+    values = listed(dict.fromkeys(f"{one.name} = {shown(one.old)}" for one in differences))
+    if not sender:
+        return f"this replaces {values}, whose origin was not recorded"
+    day = max(one.applied_at or "" for one in differences).partition("T")[0]
+    return f"this replaces {values}, which someone else applied on {day}, from {sender}"
