@@ -6,8 +6,10 @@ import functools
 import math
 import os
 from collections.abc import Callable, Container, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
+from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
 from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand
 from raftctl.checks.advice import workable
@@ -26,16 +28,16 @@ from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
 from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.file import ConfigFile
+from raftctl.config.file import ConfigFile, ContextEntry
 from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
-from raftctl.credentials.renewal import how_to_renew
+from raftctl.credentials.renewal import FOLDER, how_to_renew, in_folder
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
-from raftctl.text import expiry, printable
+from raftctl.text import expiry, node_list, printable
 
 if TYPE_CHECKING:
     from raftctl.client.etcd.etcd_client import EtcdClient
@@ -76,6 +78,7 @@ class Session:
         """The last observation."""
         self.run_nested: Callable[[Command, Flags], tuple[Session, CtlError | None]]
         """`Invocation.run_nested`, which is set when the command is called."""
+        self._assumed: ContextEntry | None = None
         self._first_seen: Observation | None = None
         self.members_before_run: Mapping[str, str] = {}
         """The members' addresses at the start of the interrupted run that this command continues."""
@@ -88,7 +91,26 @@ class Session:
     def override_flags(self, **flags: object) -> None:
         """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
         self.flags = self.flags.but(**flags)
-        self.settings = Settings(self.flags)
+        earlier, self.settings = self.settings, Settings(self.flags)
+        if self._assumed is not None and earlier.flags.context == self.flags.context and not self.flags.endpoint:
+            self.assume_context(self._assumed)
+
+    def assume_context(self, context: ContextEntry | None) -> None:
+        """Use a context that was derived from a cluster's directory, before the first use of `client`. None ends that."""
+        self._assumed = context
+        self.settings = Settings(self.flags) if context is None else self.settings.assuming(context)
+
+    def _fall_back_to_directory(self) -> None:
+        """Use the cluster of ./certs if nothing else names a cluster."""
+        settings = self.settings
+        if settings.endpoints_or_none or settings.context or settings.engine is Engine.ETCD:
+            return
+        from raftctl.credentials.certificate_folder import CertificateFolder  # noqa: PLC0415 (loads tomlkit)
+        from raftctl.credentials.folder_context import derived_context  # noqa: PLC0415
+
+        if (folder := CertificateFolder(Path(FOLDER))).machines:
+            self.assume_context(derived_context(folder, settings))
+            self.output.note(f"there is no current context, so this command uses cluster {folder.domain} of ./{FOLDER}")
 
     def switch_context(self, name: str) -> None:
         """Use another context before the first use of `client`, and name it in all advice."""
@@ -121,6 +143,7 @@ class Session:
     @functools.cached_property
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
+        self._fall_back_to_directory()
         self._fall_back_to_plaintext()
         found = self.ports_of_bare_hosts()
         endpoints = self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in found.get(url, [url]))
@@ -146,7 +169,7 @@ class Session:
         return urls_of_bare_hosts(hosts, self.tls_files, self.settings.poll_timeout_s) if hosts else {}
 
     def update_context(self) -> None:
-        """Store the members' addresses in the context after a change of members.
+        """Store the members' addresses in the context and the cluster's directory after a change of members.
 
         The command has already succeeded, so a failure is only a warning.
         """
@@ -154,13 +177,37 @@ class Session:
         before = self.members_before_run
         if not before and self.changes.has_changed_members and self._first_seen:
             before = addresses_in(self._first_seen)
-        if before and name and self.settings.endpoints_are_of_context and not self.flags.dry_run:
-            self.deadline.restart()
-            try:
-                follow_members(name, before, addresses_in(self.client.observe()))
-            except CtlError as error:
-                message = f"the endpoints of the context were not updated: {error.message}"
-                self.output.warn(message, "to update them later", Command("context refresh", c=name))
+        is_of_context = bool(before and name and self.settings.endpoints_are_of_context)
+        if not before or self.flags.dry_run or not (is_of_context or self.settings.cacert):
+            return
+        self.deadline.restart()
+        try:
+            after = addresses_in(self.client.observe())
+            if self.settings.cacert:
+                self._update_directory(before, after)
+            if name and is_of_context:
+                follow_members(name, before, after)
+        except CtlError as error:
+            message = f"the endpoints of the context were not updated: {error.message}"
+            self.output.warn(message, "to update them later", Command("context refresh", c=name))
+
+    def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
+        from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)
+
+        folders = folders_of(self.settings)
+        for folder in folders:
+            if record_members(folder, before, after):
+                self.output.note(f"recorded the removal in {folder.tokens_file}")
+        removed = [int(node) for node in before if after and node not in after]
+        if removed and self.seen is not None and self.has_services(self.seen):
+            apply = in_folder(Command("cluster apply"), folders[0].path if folders else Path(FOLDER))
+            self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
+
+    def has_services(self, observed: Observation) -> bool:
+        """Return whether the nodes are the systemd services that `cluster apply` manages."""
+        context = self.settings.context_or_none
+        is_shipped = any(status.deployment == SHIPPED for status in observed.statuses)
+        return not observed.is_etcd and (is_shipped or (context is not None and context.driver == "ssh"))
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from raftctl.checks import (
     doctor_cluster_rules,
+    doctor_machine_rules,
     doctor_node_rules,
     doctor_settings_rules,
     doctor_speed_rules,
@@ -28,7 +29,14 @@ from scripts.source_names import calls, names_of
 ALARMS: Final = Path("docs/alarms.md")
 RULES: Final = Path("docs/rules.md")
 SOMETIMES: Final = "in some cases"
-_OWN_DOCTORS: Final = (doctor_cluster_rules, doctor_tls_rules, doctor_settings_rules, doctor_node_rules, doctor_speed_rules)
+_OWN_DOCTORS: Final = (
+    doctor_cluster_rules,
+    doctor_tls_rules,
+    doctor_settings_rules,
+    doctor_node_rules,
+    doctor_speed_rules,
+    doctor_machine_rules,
+)
 _CONSTRUCTORS: Final = ("finding", "unknown", "warning", "Finding")
 
 

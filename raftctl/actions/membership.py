@@ -169,6 +169,9 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         "keep its data directory until you are sure that you do not need it",
     ]
     for_several = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
+    afterwards: Sequence[Hint] = for_several if later else for_one
+    if session.has_services(observed):
+        afterwards = ["the next `cluster apply` disables the service and the timers, and keeps the data"]
     action = _change(
         session,
         observed,
@@ -179,7 +182,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
-        more=[*_handover(observed, nodes[-1]), *(for_several if later else for_one)],
+        more=[*_handover(observed, nodes[-1]), *afterwards],
     )
     return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
 

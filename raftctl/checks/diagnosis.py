@@ -64,6 +64,22 @@ class Clock(msgspec.Struct, frozen=True):
         return self.ahead_min_s if self.ahead_min_s > 0 else min(self.ahead_max_s, 0.0)
 
 
+class LostTimer(msgspec.Struct, frozen=True):
+    """A timer on a removed node. `node` is None if the directory does not record where the timer runs."""
+
+    name: str
+    node: int | None
+    has_token: bool
+
+
+class Leftovers(msgspec.Struct, frozen=True):
+    """The URLs of the removed nodes that answer, the lost timers, and the directory that has shown them."""
+
+    nodes: Mapping[int, str] = {}
+    timers: Sequence[LostTimer] = ()
+    folder: Path = Path(FOLDER)
+
+
 class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the rules examine.
 
@@ -122,6 +138,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """
     revoked_names: frozenset[str] = frozenset()
     """The owners that lost a credential, according to the audit logs."""
+    leftovers: Leftovers = msgspec.field(default_factory=Leftovers)
     retired: Mapping[int, RetiredList] = {}
     broken_links: Collection[tuple[int, int]] = ()
     """The pairs of voters that are up, of which the first cannot reach the second."""

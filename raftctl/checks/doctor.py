@@ -13,6 +13,7 @@ import msgspec
 
 from raftctl.checks import (
     doctor_cluster_rules,
+    doctor_machine_rules,
     doctor_node_rules,
     doctor_settings_rules,
     doctor_speed_rules,
@@ -52,6 +53,7 @@ def examine(facts: DoctorInput) -> Report:
         **doctor_settings_rules.RULES,
         **doctor_node_rules.RULES,
         **doctor_speed_rules.RULES,
+        **doctor_machine_rules.RULES,
     }
     if facts.now.is_etcd:
         rules = etcd_rules.RULES

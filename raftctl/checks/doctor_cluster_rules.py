@@ -9,6 +9,7 @@ from typing import Final
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raftctl.advice import DIR, FILE, Advice, Command, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
@@ -174,9 +175,10 @@ def _misplaced(facts: DoctorInput, *codes: str) -> Iterator[Diagnosis]:
 
 
 def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
+    yield from still_serving(facts)
     for status in facts.now.statuses:
         known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
-        if known and status.is_started and not status.stopped:
+        if known and status.is_started and not status.stopped and status.node_id not in facts.leftovers.nodes:
             evidence = "is running, but is not a member of the cluster"
             fix = Advice("stop its process", to_add_again(status))
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)

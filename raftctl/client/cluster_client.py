@@ -141,9 +141,9 @@ class HttpClusterClient:
             node: one if isinstance(one, CtlError) else or_error(decoded, one, kind, urls[node]) for node, one in replies
         }
 
-    def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
-        """Return the status at each URL, of whichever cluster, or why there is none."""
-        return self._nodes.statuses_at(urls)
+    def statuses_at(self, urls: Sequence[str], *, is_poll: bool = False) -> Mapping[str, NodeStatus | CtlError]:
+        """Return the status at each URL, of whichever cluster, or why there is none. A poll has a shorter timeout."""
+        return self._nodes.statuses_at(urls, is_poll=is_poll)
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """Return the range of seconds by which each node's clock is ahead.

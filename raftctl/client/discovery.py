@@ -312,9 +312,10 @@ class Discovery:
         replies = call_all(lambda url: self.get(url + _STATUS, within_s=within_s), urls)
         return {url: self._answer(reply, url) for url, reply in zip(urls, replies, strict=True)}
 
-    def statuses_at(self, urls: Sequence[str]) -> dict[str, NodeStatus | CtlError]:
+    def statuses_at(self, urls: Sequence[str], *, is_poll: bool = False) -> dict[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""
-        answers = self._ask_all([url.rstrip("/") for url in urls], self._http.full_timeout_s)
+        within_s = self._http.poll_timeout_s if is_poll else self._http.full_timeout_s
+        answers = self._ask_all([url.rstrip("/") for url in urls], within_s)
         return {url: answers[url.rstrip("/")][0] for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:

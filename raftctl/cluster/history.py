@@ -200,6 +200,14 @@ def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[s
     )
 
 
+def removed_nodes(logs: Iterable[Iterable[Mapping[str, object]]]) -> set[int]:
+    """Return the nodes that a change of members has removed, and that no later change has added again."""
+    removed: set[int] = set()
+    for line in _agreed([line for log in logs for line in _readable(log)]):
+        removed = {*removed, *line.voters_before, *line.learners_before} - {*line.voters, *line.learners}
+    return removed
+
+
 def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:
     for raw in log:
         with suppress(msgspec.ValidationError):  # the line comes from a later version, or was edited

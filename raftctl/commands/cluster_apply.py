@@ -8,11 +8,11 @@ from typing import Annotated, Final
 from raft_engine.common.installer.clients import ID
 from raftctl.advice import HOST, NAME, Advice, Command
 from raftctl.command_table import instead_on_etcd
-from raftctl.commands.credential_steps import folder_at, other_context
+from raftctl.commands.cluster_context import use_context_of
+from raftctl.commands.credential_steps import folder_at
 from raftctl.commands.options import CertDirOption, option
 from raftctl.config.paths import path_of
-from raftctl.config.settings import Engine, Settings
-from raftctl.credentials.folder_choice import choose_folder
+from raftctl.config.settings import Engine
 from raftctl.credentials.machines import machines_in_use
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
@@ -39,21 +39,19 @@ def apply(
     """Install or update the nodes on their machines, over ssh.
 
     Each machine gets its settings, certificates and tokens, and runs its node under systemd. If the cluster
-    is new, raftctl initialises it. Where necessary, nodes restart one at a time. The command may be
-    repeated.
+    is new, raftctl initialises it. Where necessary, nodes restart one at a time. The machines of
+    removed nodes are disabled. The command may be repeated.
     """
     with reporting(session):
-        if session.settings.engine is Engine.ETCD:
+        is_missing = session.settings.context_name and session.settings.context_or_none is None
+        if not is_missing and session.settings.engine is Engine.ETCD:
             raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
         _check_ids(keep or [], revoke or [])
         folder = folder_at(session, directory)
         if not folder.node_ids():
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
             raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
-        if not (session.flags.context or session.flags.endpoint):  # the directory decides, as it does for `token`
-            if other := other_context(folder):
-                session.switch_context(other["c"])
-            choose_folder(Settings(session.flags.but(context=session.settings.context_name)), folder.path)
+        use_context_of(session, folder)
         known = {"none": 0} | {one.place[0]: one.node_id for one in machines_in_use(folder)}
         typed = {"backups": backups_on, "repairs": repairs_on}
         params = ApplyParams(

@@ -38,7 +38,9 @@ from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.known_clusters import last_reached, recall
 from raftctl.config.settings import Engine, Flags
 from raftctl.credentials.certificate_folder import CertificateFolder, Wanted, wanted_client
+from raftctl.credentials.gitignore import ignore_secrets
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, parse_machine
+from raftctl.credentials.machine_notes import notes_of
 from raftctl.credentials.machines import context_of, machines_in_use, machines_of
 from raftctl.credentials.numbering import check_distinct, numbered
 from raftctl.credentials.tokens import has_admin
@@ -101,7 +103,7 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         present = machines_of(folder)
         if not present:
             _check_is_new(session, name)
-        members = _members(folder, present, admin)
+        members = _members(folder, present, admin) | notes_of(folder).former
         _check_spares_members(folder, name, typed, {node_id: present[node_id] for node_id in present.keys() & members})
         machines, dropped = numbered(typed, present, members)
         if is_first:
@@ -112,6 +114,8 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             folder.remove_machine(one.node_id)
         changed = [one for one in machines if one != present.get(one.node_id)]
         written = [folder.put_machine(name, one, admin.days) for one in changed]
+        if changed:
+            ignore_secrets(folder, name)
         replaced = [(present[one.node_id], one) for one in changed if one.node_id in present]
         gone = [*dropped, *(old for old, _new in replaced)]
         others = [one for one in present.values() if one not in (*gone, *machines)]
@@ -211,9 +215,12 @@ def _check_spares_members(
     """
     in_use = machines_in_use(folder) if members else []
     taken = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
-    next_id = max([0, *folder.node_ids(), *(one.node_id for one in typed)]) + 1
+    next_id = max([0, *folder.node_ids(), *notes_of(folder).former, *(one.node_id for one in typed)]) + 1
     for one in typed:
         other_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
+        if one.node_id in notes_of(folder).former:
+            message = f"node {one.node_id} was removed from cluster {name}; nothing was written"
+            raise CtlError("refused", message, hint=Advice("use another id", other_id))
         if one.node_id in members:
             move = folder.command(Command("cert node", f"{one.node_id}={one.place[0]}", renew=True))
             hint = Advice("if its machine has moved", move, "for a new machine, use another id", other_id)

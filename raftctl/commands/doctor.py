@@ -21,7 +21,7 @@ from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.node_reports import Reports
 from raftctl.advice import Advice, Labelled
 from raftctl.checks.backup_rules import age_check, dated_ahead
-from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
+from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Leftovers, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
 from raftctl.checks.doctor_settings_rules import admitted_by_name
 from raftctl.checks.doctor_tls_rules import lasting_authorities
@@ -160,7 +160,19 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(session, now) if tokens is not None else {},
         revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
+        leftovers=_leftovers(session, now) if run is None else Leftovers(),
     )
+
+
+def _leftovers(session: Session, observed: Observation) -> Leftovers:
+    if observed.knows_members and session.has_services(observed):
+        from raftctl.actions.leftovers import find_leftovers  # noqa: PLC0415 (loads tomlkit)
+
+        try:
+            return find_leftovers(session, observed)
+        except CtlError as error:
+            session.output.warn(f"removed nodes were not checked: {error.message}")
+    return Leftovers()
 
 
 def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int]]:

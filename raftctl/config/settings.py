@@ -125,6 +125,17 @@ class Settings:
         self.flags = flags
         self._config = config
 
+    def assuming(self, context: ContextEntry) -> Settings:
+        """Return these settings with a context that has no name, and is in no file."""
+        settings = Settings(self.flags, self._config)
+        settings.context_name = None
+        settings.context = context
+        return settings
+
+    @property
+    def is_context_assumed(self) -> bool:
+        return self.context_name is None and self.context is not None
+
     def check(self) -> None:
         """Check the durations on the command line, and the settings that a command may first use after it has
         made a change.

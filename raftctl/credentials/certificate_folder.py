@@ -12,6 +12,7 @@ Source: docs/security.md.
 from __future__ import annotations
 
 import re
+import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -119,6 +120,14 @@ class CertificateFolder:
 
     def key(self, stem: str) -> Path:
         return self.machines.get(stem, self.path) / f"{stem}.key"
+
+    def has_key(self, stem: str) -> bool:
+        """Return whether this copy has a certificate's key. Git brings a colleague's renewed certificate, but not its key."""
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
+        except OSError as error:  # the code that uses a damaged file reports it
+            return self.key(stem).exists() and getattr(error, "reason", "") != "KEY_VALUES_MISMATCH"
+        return True
 
     def command(self, command: Command) -> Command:
         """Return a command of `raftctl cert`, `token` or `cluster` that works on this directory."""
@@ -245,6 +254,14 @@ class CertificateFolder:
                 if not is_key_here and _read(place / f"{stem}.crt") == _read(self.certificate(stem)):
                     found[stem] = place
         return found
+
+    def unmatched_machines(self) -> list[Path]:
+        """Return the directories of machines whose certificate this directory lacks, as after a partial copy."""
+        with suppress(CtlError):
+            places = sorted(self.path.parent.glob(f"{self.domain}-*"))
+            stems = {place: f"node-{one.node_id}" for place in places if (one := machine_in(place)) is not None}
+            return [place for place, stem in stems.items() if place == self._place_of(stem) and stem not in self.machines]
+        return []
 
     def _place_of(self, stem: str) -> Path:
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"

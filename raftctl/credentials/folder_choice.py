@@ -80,15 +80,22 @@ def _authority(settings: Settings) -> Path | None:
     return None
 
 
+def has_authority_of(folder: CertificateFolder, settings: Settings) -> bool | None:
+    """Return whether a directory has the CA that the settings trust, or None if either has no readable CA."""
+    with suppress(CtlError):
+        if (authority := _authority(settings)) is not None:
+            is_beside = authority.parent.resolve() == folder.path.resolve()
+            return is_beside or not {*certificates_in(authority)}.isdisjoint(certificates_in(folder.certificate("ca")))
+    return None
+
+
 def _belongs(folder: CertificateFolder, settings: Settings) -> bool | None:
     """Return whether a directory belongs to the cluster of the settings, or None if nothing shows that.
 
     The CA decides, because two clusters may have one name. Without a CA, the name or the caller's token does.
     """
-    with suppress(CtlError):
-        if (authority := _authority(settings)) is not None:
-            is_beside = authority.parent.resolve() == folder.path.resolve()
-            return is_beside or not {*certificates_in(authority)}.isdisjoint(certificates_in(folder.certificate("ca")))
+    if (has_authority := has_authority_of(folder, settings)) is not None:
+        return has_authority
     with suppress(CtlError):
         name = reported_name(settings) or settings.context_name
         if name and is_name_of(name, _domain(folder)):

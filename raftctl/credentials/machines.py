@@ -2,22 +2,35 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
+from collections.abc import Collection
 from contextlib import suppress
 
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
 from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.known_clusters import last_reached
 from raftctl.config.paths import config_path, path_of
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_folder import Machine, machine_in
+from raftctl.credentials.machine_notes import notes_of
 from raftctl.errors import CtlError
 
 
-def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
-    """Return the context that `cluster new` made for a directory. That context has the cluster's name and trusts its CA."""
+def context_names(folder: CertificateFolder) -> list[str]:
+    """Return the names for a directory's context: the cluster's name, and one for the case that it is taken."""
     with suppress(CtlError):
-        domain, authority = folder.domain, folder.certificate("ca").resolve()
+        place = hashlib.sha256(os.fsencode(folder.path.resolve())).hexdigest()[:6]
+        return [folder.domain, f"{folder.domain[:57]}-{place}"]
+    return []
+
+
+def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
+    """Return the context that `cluster new` or `cluster apply` made for this copy of a directory."""
+    with suppress(CtlError):
+        names, authority = context_names(folder), folder.certificate("ca").resolve()
         for name, entry in read_config().contexts.items():
-            if name.lower() == domain and path_of(entry.cacert or "", "cacert", config_path().parent).resolve() == authority:
+            if name.lower() in names and path_of(entry.cacert or "", "cacert", config_path().parent).resolve() == authority:
                 return name, entry
     return None
 
@@ -39,12 +52,26 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
 
 
 def machines_in_use(folder: CertificateFolder) -> list[Machine]:
-    """Return the machines, except the machines of former members, which the context has dropped."""
+    """Return the machines, except those of former members, as far as that is known without asking a node."""
     machines = machines_of(folder).values()
-    latest, endpoints = {one.place: one for one in machines}, _endpoints(folder)
-    if endpoints and all(place in latest for place in endpoints):
-        return sorted({latest[place] for place in endpoints})
-    return list(machines)
+    former = notes_of(folder).former | _dropped_by_context(folder, machines)
+    return sorted({one.place: one for one in machines if one.node_id not in former}.values())
+
+
+def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]) -> set[int]:
+    """Return the nodes that the context no longer lists, which is all that version 0.5 records of a removal.
+
+    A node with a directory counts only if the context has seen it as a member. Otherwise a colleague has added it.
+    """
+    context, endpoints = context_of(folder), _endpoints(folder)
+    if context is None or not endpoints or not {*endpoints} <= {one.place for one in machines}:
+        return set()
+    known = last_reached(context[0])
+    seen = known.nodes if known else {}
+    unlisted = [one for one in machines if one.place not in endpoints]
+    return {
+        one.node_id for one in unlisted if seen.get(one.url) == one.node_id or f"node-{one.node_id}" not in folder.machines
+    }
 
 
 def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:

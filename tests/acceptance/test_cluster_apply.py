@@ -184,3 +184,24 @@ def test_a_dead_machine_is_replaced_with_three_commands_and_loses_its_timer(mach
     machines.raftctl(*words.split(), "--yes", "--confirm", machines.name)
     assert machines.apply("--repairs-on", "4").data["applied"] == [1, 2, 4]
     assert [accepts(machines[1], machines[node].config.with_name("doctor-fix.token")) for node in (3, 4)] == [False, True]
+
+
+@pytest.mark.parametrize("machines", [2], indirect=True)
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recorded):
+    machines.describe()
+    machines.apply("--package", "wheels", "--repairs-on", "2")
+    tokens = machines.directory / "certs/tokens"
+    older = tokens.read_text()
+    machines.raftctl("member", "remove", "2", "--yes", "--confirm", machines.name)
+    assert "# removed: node 2" in tokens.read_text()
+    findings = machines.raftctl("doctor", "-o", "json", code=10).data["findings"]
+    assert {"strangers", "lost-timers"} <= {one["rule"] for one in findings}
+    machines.config.unlink()
+    shutil.rmtree(machines.directory / "home/state")
+    if not is_recorded:
+        tokens.write_text(older)
+    assert machines.apply().data["disabled"] == [2]
+    assert (machines[2].answers(), any(machines[2].data.glob("log/*"))) == (False, True)
+    assert not accepts(machines[1], machines[2].config.with_name("doctor-fix.token"))
+    assert machines.apply().data["changed"] is False

@@ -23,6 +23,7 @@ _OWN: Final = (
     "due_settings",
     "timers",
     "rollback",
+    "removal",
     "install",
 )
 MODULES: Final = (*(f"raft_engine.common.{name}" for name in _SHARED), *(f"{__name__}.{name}" for name in _OWN))

@@ -26,6 +26,7 @@ from raft_engine.common.installer.due_settings import plan_settings
 from raft_engine.common.installer.formats import why_unreadable
 from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Report, Request, run
 from raft_engine.common.installer.record import RECORD_FILE, Record, load_record
+from raft_engine.common.installer.removal import disable
 from raft_engine.common.installer.rollback import previous_of, roll_back
 from raft_engine.common.installer.service import Service, last_error, observe_service, try_to_start
 from raft_engine.common.installer.settings import (
@@ -50,7 +51,7 @@ def answer(request: dict[str, Any]) -> str:
 
 
 def install(request: Request) -> Report:
-    """Make the machine what the request says, without deleting data. Only a rollback stops a node.
+    """Make the machine what the request says, without deleting data. Only a rollback or a removal stops a node.
 
     Raises:
         InstallError: The machine or the files are unfit, or a program failed.
@@ -65,6 +66,8 @@ def install(request: Request) -> Report:
         cleanup.callback(os.close, lock := os.open(ETC.parent, os.O_RDONLY))
         fcntl.flock(lock, fcntl.LOCK_EX)  # an installation goes on after its connection has dropped
         service = observe_service()
+        if request.disables:
+            return disable(request, service)
         record = _current_record(request, service)
         if request.rolls_back:
             return roll_back(request, record, service)

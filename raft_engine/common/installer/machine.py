@@ -46,6 +46,8 @@ class Request:
         keeps_previous: Whether to remember the node's software and settings, until it is back with the new ones.
         is_up: Whether the node takes part in its cluster. If it was started since the last change, it is back.
         rolls_back: Whether to put back what is remembered, instead of installing anything.
+        disables: Whether to disable the units of a removed node, instead of installing anything.
+        cluster_ids: The ids that the data of that node may have.
     """
 
     cluster: str
@@ -66,6 +68,8 @@ class Request:
     keeps_previous: bool = False
     is_up: bool = False
     rolls_back: bool = False
+    disables: bool = False
+    cluster_ids: list[str] = field(default_factory=list)
     dry_run: bool = False
 
 
@@ -87,7 +91,7 @@ class Report:
         failure: The error that the node has logged since the change that is rolled back.
         version: The version of the intended software.
         settings: The intended settings, by their full names.
-        timers: The hash of the token of each enabled timer.
+        timers: The hash of the token of each timer that is enabled when the call returns.
         has_data: Whether the node has been part of a cluster.
     """
 

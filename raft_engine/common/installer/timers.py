@@ -29,6 +29,10 @@ TIMERS: Final = {
 }
 
 
+def digest_of_token(timer: Timer) -> str:
+    return hashlib.sha256(text_of(ETC / timer.token).strip().encode()).hexdigest()
+
+
 def put_timers(request: Request, changes: Changes) -> None:
     """Add the changes of the timers. An enabled timer always gets the present endpoints."""
     report = changes.report
@@ -39,8 +43,8 @@ def put_timers(request: Request, changes: Changes) -> None:
         unit, token, context = timer.unit.format(cluster), ETC / timer.token, text_of(ETC / timer.context)
         is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
         is_wanted = request.timers.get(name, is_on)
-        if is_on:
-            report.timers[name] = hashlib.sha256(text_of(token).strip().encode()).hexdigest()
+        if is_on if request.dry_run else is_wanted:
+            report.timers[name] = digest_of_token(timer)
         if timer.token in request.files:
             changes.put(token, request.files[timer.token])
         if is_wanted and (not context or (request.endpoints and context.startswith(_HEADER))):

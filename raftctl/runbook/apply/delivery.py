@@ -6,7 +6,7 @@ import base64
 import hashlib
 import importlib.resources
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,13 +15,13 @@ import msgspec
 from raft_engine.common.installer import MODULES
 from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
+from raftctl.actions.inventory import Inventory
 from raftctl.client.parallel import ParallelCalls
-from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.reading import parse_toml, read_bytes, read_text
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_folder import SETTINGS_FILE, machine_in
-from raftctl.credentials.machines import machines_in_use
+from raftctl.credentials.machine_notes import without_notes
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.text import printable
@@ -78,14 +78,9 @@ def host_in(url: str) -> str:
     return (host_and_port(url) or (url,))[0]
 
 
-def urls_of(folder: CertificateFolder, observed: Observation, endpoints: Sequence[str]) -> dict[int, str]:
+def urls_of(inventory: Inventory) -> dict[int, str]:
     """Return the URL of each member, and of each machine that waits to become one."""
-    urls = {node: address.management for node, address in observed.membership.nodes.items()}
-    last = max(urls, default=0)
-    for one in machines_in_use(folder):
-        may_have_moved = one.node_id in urls and f"node-{one.node_id}" in folder.machines
-        if may_have_moved or (one.node_id not in urls and (one.node_id > last or one.url in endpoints)):
-            urls[one.node_id] = one.url
+    urls = inventory.members | inventory.new
     if len({*map(host_in, urls.values())}) < len(urls):
         hint = "give each node a machine of its own; to reuse a member's machine, remove that member first"
         raise CtlError("refused", "two nodes have the same host, but a machine runs one service", unchanged=True, hint=hint)
@@ -96,7 +91,7 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
     """Return the files for a node. If its directory is gone, its machine keeps the files that are missing here."""
     stem = f"node-{node}"
     paths = [folder.certificate("ca"), folder.tokens_file]
-    if folder.key(stem).exists():
+    if folder.has_key(stem):
         paths += [folder.certificate(stem), folder.key(stem)]
     if (place := folder.machines.get(stem)) is not None:
         paths.append(place / SETTINGS_FILE)
@@ -104,6 +99,7 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
         files = {path.name: read_text(path) for path in paths}
     except OSError as error:
         raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
+    files[folder.tokens_file.name] = without_notes(files[folder.tokens_file.name])
     if place is not None:
         parse_toml(files[SETTINGS_FILE], str(paths[-1]))  # its error names the line
         if (machine := machine_in(place)) is None or machine.node_id != node:
@@ -112,7 +108,11 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
 
 
 def deliver(
-    urls: Mapping[int, str], requests: Mapping[int, Request], while_waiting: Callable[[], object] = lambda: None
+    urls: Mapping[int, str],
+    requests: Mapping[int, Request],
+    while_waiting: Callable[[], object] = lambda: None,
+    *,
+    limit_s: float = LIMIT_S,
 ) -> tuple[dict[int, Report], dict[int, CtlError]]:
     """Run the installer on several machines at once. Return the reports, and the errors of the other machines."""
     sources = {name: _source(name) for name in MODULES}
@@ -122,7 +122,7 @@ def deliver(
     def ask(node: int) -> Report | CtlError:
         host, words = host_in(urls[node]), ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]
         try:
-            done = run_on(host, words, f"install of node {node}", stdin=inputs[node], limit_s=LIMIT_S)
+            done = run_on(host, words, f"install of node {node}", stdin=inputs[node], limit_s=limit_s)
             reply = decoder.decode(done.stdout)
         except CtlError as error:
             return error

@@ -10,6 +10,7 @@ from raft_engine.common.token_lines import tag_of
 from raftctl.cluster.models import NodeSettings
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.errors import CtlError
+from raftctl.runbook.apply.gaps import how_to_get_key
 from raftctl.runbook.apply.strays import strays_in
 from raftctl.session import Session
 
@@ -41,7 +42,7 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
     authorities = certificates_in(folder.certificate("ca"))
     wanted = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *own)}
     if wanted != {(one.subject, one.not_before, one.not_after) for one in (used if own else used[:-1])}:
-        return f"does not use the certificates of {folder.path}"
+        return "; ".join(filter(None, [f"does not use the certificates of {folder.path}", how_to_get_key(folder, node)]))
     if report.needs_restart:
         return ""  # the caller reports that
     if names := outdated_settings(report, settings):

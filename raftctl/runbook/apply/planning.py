@@ -8,7 +8,7 @@ only if it is the first installation, or if it is an upgrade that cannot be comp
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -27,6 +27,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.runbook.apply.removals import LostTokens, Removals
 from raftctl.runbook.apply.replaced import differences_in, no_downgrade, settings_known
 from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart, restart_order
@@ -63,13 +64,14 @@ class ApplyState(RestartState, kw_only=True):
         starts: The nodes whose service is started.
         new_tokens: The timers whose token is replaced or removed.
         kept: The ids of the strays that are added to the directory. See `strays.py`.
-        revoked: The ids of the strays that are revoked.
+        revoked: The ids of the strays, and of the tokens of removed nodes, that are revoked.
         undecided: The label of each stray that the run has left on a machine, by its id.
         changes: The planned changes of each machine.
         differences: The old and new values of the plan, for the result.
         approved: What the run may overwrite on each machine.
         broken: The nodes whose present software does not start.
         left: Why a node is not as intended.
+        optional: The new machines that only the directory names. They may be long gone, so they hold nothing up.
     """
 
     urls: dict[int, str] = msgspec.field(default={})
@@ -81,6 +83,8 @@ class ApplyState(RestartState, kw_only=True):
     kept: list[str] = msgspec.field(default=[])
     revoked: list[str] = msgspec.field(default=[])
     undecided: dict[str, str] = msgspec.field(default={})
+    removals: Removals = msgspec.field(default_factory=Removals)
+    optional: list[int] = msgspec.field(default=[])
     forms: bool = False
     changes: dict[int, list[str]] = msgspec.field(default={})
     differences: list[dict[str, Any]] = msgspec.field(default=[])
@@ -94,7 +98,7 @@ class ApplyState(RestartState, kw_only=True):
 
     @property
     def has_work(self) -> bool:
-        return bool(self.installs or self.forms or self.order)
+        return bool(self.installs or self.forms or self.order or self.removals.changes)
 
     def rolling_restart(self, timeout_s: float) -> RollingRestart:
         """Return the runbook whose rules and steps restart the nodes."""
@@ -113,13 +117,16 @@ class Survey:
     state: ApplyState
     reports: Mapping[int, Report]
     errors: Mapping[int, CtlError]
+    lost_tokens: LostTokens = field(default_factory=LostTokens)
 
     @cached_property
     def strays(self) -> Strays:
         if not self.reports:  # `machines-ready` says why
             return Strays([], [], [])
         params = self.params
-        return decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
+        found = decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
+        lost = self.lost_tokens.among([*self.folder.tokens(), *found.undecided], self.reports.values())
+        return Strays(found.kept, [*found.revoked, *lost], [one for one in found.undecided if one not in lost])
 
     @property
     def _clients(self) -> list[TokenLine]:
@@ -127,7 +134,7 @@ class Survey:
 
     @property
     def _is_urgent(self) -> bool:
-        is_decided = bool(self.strays.kept or self.strays.revoked)
+        is_decided = bool(self.strays.kept or self.strays.revoked or self.state.removals.changes)
         return is_decided or any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -153,6 +160,7 @@ class Survey:
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
         steps += [self._token_sentence(name) for name in state.new_tokens]
         steps += _grouped("on", state.changes)
+        steps += state.removals.sentences()
         steps += [f"form the cluster with {node_list([*self.state.urls])}"] * state.forms
         rules, restarts = self._restarts(session, observed, lock_holder, state)
         waiting = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
@@ -177,7 +185,10 @@ class Survey:
         if forms and any(error.code in {"unreachable", "login_failed"} for error in errors.values()):
             hint = Advice(hint, "if a host is mistyped, run `cluster new` again with the right hosts")
         found = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
-        spoils_upgrade = self.params.package and not (self._is_urgent and not any(map(observed.status, errors)))
+        is_optional = bool(errors) and errors.keys() <= {*self.state.optional} and not troubles(self.reports, {})
+        spoils_upgrade = (
+            self.params.package and not is_optional and not (self._is_urgent and not any(map(observed.status, errors)))
+        )
         is_needed = forms or spoils_upgrade or not self.reports or errors.keys() & self.params.timers.values()
         return found if is_needed else found.as_warning()
 
@@ -228,7 +239,7 @@ class Survey:
         return node in self.reports and self.reports[node].timers.get(timer) in valid
 
     def _has_token(self, timer: str) -> bool:
-        return any(line.name == TIMERS[timer].owner for line in self._clients)
+        return any(line.name == TIMERS[timer].owner for line in self._clients if line not in self.strays.revoked)
 
     def _needs_token(self, timer: str) -> bool:
         return not self._works(timer, node) if (node := self.params.timers[timer]) else self._has_token(timer)
@@ -241,8 +252,17 @@ class Survey:
 
     def _notes(self) -> list[Advice]:
         notes = _grouped("edits that stay on", {node: one.kept for node, one in self.reports.items()})
+        notes += [
+            Advice(f"removed node {node} cannot be disabled: {why}") for node, why in self.state.removals.failed.items()
+        ]
+        return [*notes, *self.missing_timers()]
+
+    def missing_timers(self) -> list[Advice]:
+        notes = []
+        revoked = {one.name for one in self.strays.revoked}
         for timer in (name for name in TIMERS if name not in self.params.timers):
-            is_expected = self._has_token(timer) or any(timer in one.timers for one in self.reports.values())
+            had_token = self._has_token(timer) or TIMERS[timer].owner in revoked
+            is_expected = had_token or any(timer in one.timers for one in self.reports.values())
             if is_expected and not any(self._works(timer, node) for node in self.reports):
                 command = self.folder.command(Command("cluster apply").with_options(**{f"{timer}_on": NODE}))
                 notes.append(Advice(f"no working timer for {timer} was found; to install one", command))

@@ -21,6 +21,7 @@ from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.service_layout import SERVICE
 from raftctl.actions.action import WAIT_S
+from raftctl.actions.inventory import is_in_context, take_inventory
 from raftctl.actions.new_cluster import init_rule, replaced_clusters
 from raftctl.advice import FILE, NO_ADVICE, NODE, Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
@@ -28,11 +29,14 @@ from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import change_context
 from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_notes import how_to_give_up, how_to_record
 from raftctl.credentials.tokens import TOKENS_FILE, new_token
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
+from raftctl.runbook.apply import removals
 from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
 from raftctl.runbook.apply.evidence import why_not_applied
+from raftctl.runbook.apply.gaps import explain_errors, warn_of_gaps
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.apply.replaced import add_unused, copy_id, sender_of
 from raftctl.runbook.apply.restart import Restart, takes_part
@@ -86,10 +90,11 @@ class Apply(Runbook):
         return read_package(Path(self.params.package)) if self.params.package else Package("", {})
 
     def _digest(self) -> str:
-        """Return the digest of all that may be sent, except the tokens that the run creates or keeps."""
+        """Return the digest of all that may be sent, except the tokens that the run creates, keeps or revokes."""
         own = {TIMERS[name].owner for name in self.params.timers}
+        decided = {*self.state.kept, *self.state.revoked}
         files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
-        tokens = [one for one in self._folder.tokens() if one.name not in own and one.id not in self.state.kept]
+        tokens = [one for one in self._folder.tokens() if one.name not in own and one.id not in decided]
         return digest_of([self._package.environment, files, tokens])
 
     def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
@@ -116,7 +121,9 @@ class Apply(Runbook):
         return self._survey.plan(session, observed, lock_holder)
 
     def _try_machines(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
-        urls, members = urls_of(self._folder, observed, session.settings.endpoints), observed.membership.members
+        inventory = take_inventory(session, self._folder, observed)
+        warn_of_gaps(session, self._folder, inventory)
+        urls, members = urls_of(inventory), observed.membership.members
         if unknown := sorted({*self.params.timers.values()} - {0, *urls}):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
         is_known = members or replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()})
@@ -125,14 +132,15 @@ class Apply(Runbook):
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
         held = other.nodes if other and (is_locked or self.name not in other.id) else ()
         self.state = ApplyState(
-            cluster=observed.cluster or session.settings.context_name or self._folder.domain,
+            cluster=observed.cluster or self._name_without_nodes(session),
+            optional=[node for node, url in inventory.new.items() if members and not is_in_context(session, url)],
             urls=urls,
             endpoints=[urls[node] for node in members or urls],
             environment=self._package.environment,
             starts=[node for node in urls if node not in held],
             forms=self.params.may_init and not is_known and not ran_here,
         )
-        self.state.digest = self._digest()
+        before = self._digest()
         used = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {
@@ -146,10 +154,24 @@ class Apply(Runbook):
         }
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
+            is_busy = other is not None and self.name not in other.id
+            self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
+        explain_errors(self._folder, inventory, errors)
         for node, report in reports.items():
             if node in used and not report.problems and (status := observed.status(node)) is not None:
                 add_unused(report, status.version, used[node])
-        return Survey(self.params, self._folder, self.state, reports, errors)
+        survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
+        if self._digest() == before:  # otherwise `same-files` refuses the run
+            self.state.revoked = [one.id for one in survey.strays.revoked]
+            self.state.digest = self._digest()
+        return survey
+
+    def _name_without_nodes(self, session: Session) -> str:
+        """Return the cluster's name. Only in a directory of `cluster new` is that sure to be the domain of the CA."""
+        context = session.settings.context_name
+        if context and (not self._folder.machines or context.lower() == self._folder.domain):
+            return context
+        return self._folder.domain
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -157,8 +179,10 @@ class Apply(Runbook):
         state = self.state
         install = Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install)
         form = Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form)
+        disable = [removals.disabling(self._folder, state.removals, self.command)] if state.removals.changes else []
         return [
             *[install] * state.installs,
+            *disable,
             *[form] * state.forms,
             *map(self._restart_of, state.order),
             Step(name="check", title="Check the nodes", do=self._check),
@@ -201,7 +225,7 @@ class Apply(Runbook):
             strays = strays_in(folder, reports.values())
             folder.change_tokens(
                 add=[one for one in strays if one.id in state.kept],
-                revoke=[one for one in strays if one.id in state.revoked],
+                revoke=[one for one in (*strays, *folder.tokens()) if one.id in state.revoked],
             )
 
     def _install(self, run: Run) -> str:
@@ -271,9 +295,11 @@ class Apply(Runbook):
             waits = "needs a restart, which waits until it is a member of a healthy cluster" * report.needs_restart
             if reasons := [*filter(None, [*report.problems, why, waits, self._why_not_as_planned(node, report)])]:
                 state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
-        self._next = self._what_next(run.client.observe(), reports)
+        observed = run.client.observe()
+        removals.record(self._folder, state.removals, observed, reports, self.params.timers)
+        self._next = self._what_next(observed, reports)
         state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
-        if state.left or state.undecided:
+        if state.left or state.undecided or state.removals.is_incomplete:
             session.exit_code = ExitCode.DEGRADED
         return ""
 
@@ -300,7 +326,9 @@ class Apply(Runbook):
         if len(members) == 1 < len(urls) and any(one.continues for one in observed.statuses):
             return Advice("To finish the recovery", Command("recover finish", FILE))
         steps: list[Advice] = []
-        if new := [url for node, url in urls.items() if node not in members]:
+        used = [node for node in urls if node not in members and reports[node].has_data]
+        steps += [Advice(f"Node {node} has data, but is no member.", how_to_record(self._folder, node)) for node in used]
+        if new := [url for node, url in urls.items() if node not in members and node not in used]:
             add = Advice("To add to the cluster", Command("member add", *new, voter=True))
             swap = Advice("To replace a node", Command("replace-node", min(observed.down, default=NODE), with_=new[0]))
             steps += [swap, add] if observed.down else [add, swap]
@@ -319,6 +347,7 @@ class Apply(Runbook):
         state = self.state
         applied = [node for node in state.urls if node not in state.left]
         done = {"changes": state.changes, "differences": state.differences, "formed": state.forms, "restarted": state.order}
+        done |= {"disabled": state.removals.disabled, "not_disabled": state.removals.failed}
         return {"changed": state.has_work, "applied": applied, "left": state.left, "undecided": state.undecided, **done}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
@@ -328,7 +357,18 @@ class Apply(Runbook):
         if data["left"]:
             remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
             lines.append(Advice(*remedies, Advice("After a repair or a replacement", self.command)))
+        lines += self._removal_lines(data)
         if undecided := data.get("undecided"):
             lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
             lines.append(how_to_decide(self._folder, [*undecided]))
         return [*lines, self._next] if self._next else lines
+
+    def _removal_lines(self, data: Mapping[str, Any]) -> list[Part]:
+        lines: list[Part] = []
+        if disabled := data.get("disabled"):
+            lines.append(f"Disabled, with all data kept: removed {node_list(disabled)}.")
+        for node, why in data.get("not_disabled", {}).items():
+            lines.append(f"Removed node {node} was not disabled: {why}.")
+            if int(node) not in self.state.removals.serving:
+                lines.append(how_to_give_up(self._folder, node))
+        return [*lines, *self._survey.missing_timers()] if lines and self._survey else lines

@@ -1,0 +1,56 @@
+"""Disables the service and the timers of a node that was removed from its cluster. No file is deleted."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from functools import partial
+
+from raft_engine.common.installer.credentials import credentials_in
+from raft_engine.common.installer.data import directory_of
+from raft_engine.common.installer.machine import ETC, Changes, InstallError, Report, Request, property_of, run, text_of
+from raft_engine.common.installer.record import load_record
+from raft_engine.common.installer.service import Service
+from raft_engine.common.installer.settings import SETTINGS_FILE, Settings, present_settings
+from raft_engine.common.installer.timers import TIMERS, digest_of_token
+from raft_engine.common.service_layout import SERVICE_UNIT
+
+
+def disable(request: Request, service: Service) -> Report:
+    """Stop and disable the node's units. A machine that has another node, or none, stays as it is.
+
+    Raises:
+        InstallError: Nothing shows which node the service runs, or systemd failed.
+    """
+    changes = Changes()
+    settings = present_settings() or load_record().sent
+    if not settings and not service.is_new:
+        raise InstallError(f"{SETTINGS_FILE} does not say which node the service runs")
+    if not _has_node(request, settings):
+        return changes.report
+    for name, timer in TIMERS.items():
+        unit = timer.unit.format(settings["cluster"])
+        if (ETC / timer.token).exists():
+            changes.report.timers[name] = digest_of_token(timer)
+        if property_of(unit, "UnitFileState") == "enabled":
+            changes.add(f"disable {unit}", partial(run, "systemctl", "disable", "--now", unit))
+    if not service.is_new:
+        calls = [partial(run, "systemctl", verb, SERVICE_UNIT) for verb in ("stop", "disable")]
+        changes.add(f"stop and disable {SERVICE_UNIT}", *calls)
+    if not request.dry_run:
+        changes.make()
+    return changes.report
+
+
+def _has_node(request: Request, settings: Settings) -> bool:
+    """Return whether the machine has the request's node.
+
+    Two clusters may have one name, so the cluster id in the data decides. For a node without data, the CA does.
+    """
+    if str(settings.get("cluster")).lower() != request.cluster.lower() or str(settings.get("node_id")) != str(request.node):
+        return False
+    with suppress(ValueError, LookupError, TypeError):
+        if cluster_id := json.loads(text_of(directory_of(settings) / "identity.json"))["identity"]["cluster_id"]:
+            return cluster_id in request.cluster_ids
+    trusted = credentials_in(text_of(ETC / str(settings.get("tls.ca"))))
+    return bool(trusted & credentials_in(request.files["ca.crt"]))

@@ -1,0 +1,117 @@
+"""Compares the machines of a cluster's directory with the members, for `cluster apply` and `doctor`.
+
+A machine that is no member is either new or removed. The directory does not record a removal that was made in another
+copy, or by an earlier release. So the context's memory, the members' history, the node itself and a later member at its
+address count as evidence too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+from typing import NamedTuple
+
+from raftctl.actions.node_reports import Reports
+from raftctl.cluster.history import removed_nodes
+from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.observation import Observation
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.known_clusters import last_reached
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_notes import notes_of
+from raftctl.credentials.machines import machines_in_use, machines_of
+from raftctl.errors import CtlError, ExitCode
+from raftctl.session import Session
+
+
+class Inventory(NamedTuple):
+    """The URLs of the nodes, by what they are.
+
+    Attributes:
+        new: The machines that wait to become members. If no node names any members, all machines in use.
+        unclear: The machines that seem to be of former members, although nothing proves that.
+        answering: The removed nodes that still run.
+    """
+
+    members: dict[int, str]
+    new: dict[int, str]
+    removed: dict[int, str]
+    unclear: dict[int, str]
+    answering: set[int]
+
+
+def take_inventory(session: Session, folder: CertificateFolder, observed: Observation) -> Inventory:
+    in_use = {one.node_id: one.url for one in machines_in_use(folder)}
+    notes = notes_of(folder)
+    described = {node: one.url for node, one in machines_of(folder).items()}
+    if not observed.membership.nodes:
+        unclear = {node: url for node, url in described.items() if node not in notes.former and url not in in_use.values()}
+        return Inventory({}, in_use, {}, unclear, set())
+    members = {
+        node: described[node] if f"node-{node}" in folder.machines and node in in_use else address.management
+        for node, address in observed.membership.nodes.items()
+    }  # the directory is the first to know that a machine has moved
+    known = described | {node: url for node, url in notes.removed.items() if url}
+    others = {node: url for node, url in sorted(known.items()) if node not in members}
+    answers = ask_nodes(session, observed, others)
+    former = notes.former | remembered_members(session, observed).keys()
+    former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
+    former |= {node for node, url in others.items() if any(node < one and url == members[one] for one in members)}
+    if others.keys() - former:
+        former |= removed_nodes(log.items for log in Reports(observed, "history", session.engine.audit_lines).found.values())
+
+    found = Inventory(members, {}, {}, {}, answers.keys() & former)
+    for node, url in others.items():
+        if node in former:
+            found.removed[node] = url
+        elif node in in_use and (node > max(members) or is_in_context(session, url) or _is_recovering(observed)):
+            found.new[node] = url
+        else:
+            found.unclear[node] = url
+    return found
+
+
+def is_in_context(session: Session, url: str) -> bool:
+    """Return whether the operator has named a machine, which `cluster new` does for each machine that it writes."""
+    return url in session.settings.endpoints and not session.settings.is_context_assumed
+
+
+def remembered_members(session: Session, observed: Observation) -> dict[int, str]:
+    """Return a URL of each node that the context has ever seen in this cluster."""
+    known = last_reached(session.settings.context_name or "")
+    return {node: url for url, node in known.nodes.items()} if known and known.id == observed.cluster_id else {}
+
+
+def cluster_ids(observed: Observation) -> list[str]:
+    """Return the id of the cluster, and its ids before recoveries."""
+    return sorted({observed.cluster_id, *(earlier for status in observed.of_members for earlier in status.continues)})
+
+
+def ask_nodes(session: Session, observed: Observation, urls: Mapping[int, str]) -> dict[int, NodeStatus | CtlError]:
+    """Return the answers of the nodes that run at their URLs. One with outdated tokens may answer with a refusal."""
+    taken = {host_and_port(address.management) for address in observed.membership.nodes.values()}
+    urls = {node: url for node, url in urls.items() if host_and_port(url) not in taken}
+    if not urls:
+        return {}
+    with session.deadline.paused(), closing(session.engine_at([*urls.values()])) as client:
+        answers = client.statuses_at([*urls.values()], is_poll=True)
+
+    def is_from(node: int, answer: NodeStatus | CtlError) -> bool:
+        if isinstance(answer, CtlError):
+            return answer.exit_code is ExitCode.AUTH
+        is_ours = answer.cluster == observed.cluster and answer.cluster_id in {"", *cluster_ids(observed)}
+        return is_ours and answer.node_id == node
+
+    return {node: answers[url] for node, url in urls.items() if is_from(node, answers[url])}
+
+
+def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
+    """Return whether a node has this cluster's log, and knows no later membership than the one that lacks it."""
+    if isinstance(answer, CtlError) or answer.cluster_id != observed.cluster_id or answer.last_log is None:
+        return False
+    return answer.membership.order <= observed.membership.order
+
+
+def _is_recovering(observed: Observation) -> bool:
+    """Return whether a recovery has left one member, to which the lost nodes return with their own ids."""
+    return len(observed.membership.nodes) == 1 and any(status.continues for status in observed.statuses)

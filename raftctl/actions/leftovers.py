@@ -1,0 +1,37 @@
+"""Finds, for `doctor`, the removed nodes that still run and the timers that were on their machines. It needs no ssh."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from raft_engine.common.installer.timers import TIMERS
+from raftctl.actions.inventory import ask_nodes, remembered_members, take_inventory
+from raftctl.checks.diagnosis import Leftovers, LostTimer
+from raftctl.cluster.observation import Observation
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.folder_context import folders_of
+from raftctl.credentials.machine_notes import notes_of
+from raftctl.session import Session
+
+
+def find_leftovers(session: Session, observed: Observation) -> Leftovers:
+    """Return what is left. Without the cluster's directory, only the nodes that the context has seen are known."""
+    if not (folders := folders_of(session.settings)):
+        members = observed.membership.nodes
+        urls = {node: url for node, url in remembered_members(session, observed).items() if node not in members}
+        return Leftovers({node: urls[node] for node in ask_nodes(session, observed, urls)})
+    folder = folders[0]
+    inventory = take_inventory(session, folder, observed)
+    nodes = {node: url for node, url in inventory.removed.items() if node in inventory.answering}
+    return Leftovers(nodes, [*_lost_timers(folder, inventory.removed)], folder.path)
+
+
+def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
+    notes = notes_of(folder)
+    for name, timer in TIMERS.items():
+        valid = {line.id for line in folder.tokens() if line.name == timer.owner}
+        places = sorted(one for one in notes.timers if one.name == name and (one.token_id in valid or not valid))
+        if places and all(one.node in removed for one in places):
+            yield LostTimer(name, places[0].node, has_token=bool(valid))
+        elif valid and not places and {*removed} - notes.decommissioned:
+            yield LostTimer(name, None, has_token=True)

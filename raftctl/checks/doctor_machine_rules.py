@@ -1,0 +1,39 @@
+"""Rules of `raftctl doctor` about what the removal of a member leaves behind on its machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from raftctl.advice import Command
+from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.credentials.renewal import in_folder
+
+
+def still_serving(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the removed nodes that run as services. This is a part of the rule `strangers`."""
+    for node, url in facts.leftovers.nodes.items():
+        evidence = f"was removed, but still answers at {url} with its old data and tokens"
+        yield Diagnosis(Severity.WARN, evidence, _apply(facts), node=node)
+
+
+def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
+    lost = facts.leftovers.timers
+    member = next(filter(facts.now.is_up, facts.now.membership.members), "NODE")
+    fix = _apply(facts).with_options(**{f"{timer.name}_on": member for timer in lost})
+    for timer in lost:
+        if timer.node is None:
+            yield Diagnosis(Severity.INFO, f"the timer for {timer.name} may have been on a removed node", _apply(facts))
+            continue
+        evidence = f"the cluster lost its timer for {timer.name} with node {timer.node}"
+        if timer.has_token:
+            yield Diagnosis(Severity.WARN, f"{evidence}, and the timer's token is still valid", fix)
+        else:
+            yield Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _apply(facts: DoctorInput) -> Command:
+    return in_folder(Command("cluster apply"), facts.leftovers.folder)
+
+
+RULES: Final[Mapping[str, Rule]] = {"lost-timers": _timers}

@@ -1,0 +1,85 @@
+"""Chooses the context of `cluster apply`. The directory decides, and a missing context is derived from it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import msgspec
+
+from raftctl.config.editing import add_context
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.environment import variable
+from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.settings import Settings
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.folder_choice import choose_folder, has_authority_of
+from raftctl.credentials.folder_context import derived_context
+from raftctl.credentials.machines import context_names, context_of, machines_of
+from raftctl.errors import CtlError
+from raftctl.session import Session
+
+
+def use_context_of(session: Session, folder: CertificateFolder) -> None:
+    """Point the session at the directory's cluster, unless the command line names a cluster.
+
+    Raises:
+        CtlError: The context belongs to another cluster, or none can be derived.
+    """
+    settings, flags = session.settings, session.flags
+    if flags.endpoint:
+        return
+    if flags.context:
+        if flags.context.lower() in context_names(folder)[:1] and flags.context not in read_config().contexts:
+            _derive(session, folder, flags.context)
+    elif name := _present_context(settings, folder):
+        if name != settings.context_name:
+            session.switch_context(name)
+    elif folder.machines and not (variable("ENDPOINT") or _reaches(settings, folder)):
+        free = [name for name in context_names(folder) if name not in read_config().contexts]
+        _derive(session, folder, free[0] if free else None)
+    else:
+        choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
+
+
+def _present_context(settings: Settings, folder: CertificateFolder) -> str | None:
+    """Return the context of this copy of the directory, or else one that trusts its CA, such as an imported one."""
+    if own := context_of(folder):
+        return own[0]
+    if variable("ENDPOINT"):
+        return None
+    if settings.context_name and has_authority_of(folder, settings):
+        return settings.context_name
+    others = {name: Settings(settings.flags.but(context=name)) for name in read_config().contexts}
+    return next(
+        (name for name, one in others.items() if has_authority_of(folder, one) and _shares_machine(one, folder)), None
+    )
+
+
+def _reaches(settings: Settings, folder: CertificateFolder) -> bool:
+    """Return whether a context that names no CA is for the directory's machines."""
+    return _shares_machine(settings, folder) and settings.cacert is None
+
+
+def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
+    places = {one.place for one in machines_of(folder).values()}
+    return settings.context_or_none is not None and not places.isdisjoint(map(host_and_port, settings.endpoints_or_none))
+
+
+def _derive(session: Session, folder: CertificateFolder, name: str | None) -> None:
+    """Use a context for the directory, and save it, so that the advised commands reach this cluster too."""
+    session.assume_context(ContextEntry(()))  # the credential of another cluster's context must not count
+    entry = derived_context(folder, session.settings)
+    session.assume_context(entry)
+    if session.flags.dry_run or name is None:
+        return
+    with closing(session.engine_at(entry.endpoints)) as client:
+        members = tuple(address.management for address in client.observe().membership.nodes.values())
+    try:
+        add_context(name, msgspec.structs.replace(entry, endpoints=members or entry.endpoints))
+    except CtlError as error:
+        session.output.warn(f"context {name} was not saved: {error.message}")
+        return
+    session.output.note(f"added context {name} for the cluster of {folder.path}")
+    session.assume_context(None)
+    if session.settings.context_name != name:
+        session.switch_context(name)

@@ -1,0 +1,77 @@
+"""Relates a cluster's directory to the operator's contexts: derives a missing context, and records changes of members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from raftctl.advice import FILE, Advice, Command
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.file import ContextEntry
+from raftctl.config.settings import Settings
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.folder_choice import has_authority_of
+from raftctl.credentials.machine_notes import changing_notes
+from raftctl.credentials.machines import context_of, machines_in_use, machines_of
+from raftctl.credentials.renewal import FOLDER, folder_of
+from raftctl.errors import CtlError
+
+
+def derived_context(folder: CertificateFolder, settings: Settings) -> ContextEntry:
+    """Return a context for a directory's cluster. It has an admin's certificate, unless `settings` have a credential.
+
+    Raises:
+        CtlError: `config` if there is no credential at all, as in a clone without the keys.
+    """
+    machines = machines_in_use(folder)
+    are_services = len({one.host for one in machines if not one.is_local}) == len(machines)
+    return ContextEntry(
+        endpoints=tuple(one.url for one in machines),
+        cacert=str(folder.certificate("ca").absolute()),
+        cert=None if settings.cert or settings.token else str(_admin_certificate(folder).absolute()),
+        driver="ssh" if are_services else None,
+    )
+
+
+def _admin_certificate(folder: CertificateFolder) -> Path:
+    clients = [file.stem for file in folder.files() if file.stem.startswith("client-")]
+    admins = [stem for stem in clients if any(line.role == "admin" for line in folder.lines_of(stem))]
+    admins.sort(key=lambda stem: stem != "client-admin")
+    for stem in admins:
+        if folder.has_key(stem):
+            return folder.certificate(stem)
+    hint = Advice("ask an admin for an access file, then", Command("context import", FILE))
+    if admins:
+        hint = Advice(hint, f"or get {folder.key(admins[0])}; .gitignore keeps keys out of git")
+    raise CtlError("config", f"cluster {folder.domain} has no context, and {folder.path}/ has no admin's key", hint=hint)
+
+
+def folders_of(settings: Settings) -> list[CertificateFolder]:
+    """Return the copies of the cluster's directory that are at hand: the working directory's, then the context's."""
+    found: dict[Path, CertificateFolder] = {}
+    with suppress(CtlError, OSError):
+        for path in (Path(FOLDER), folder_of(settings.cacert)):
+            folder = CertificateFolder(path)
+            if (
+                folder.tokens_file.exists()
+                and has_authority_of(folder, settings)
+                and (folder.machines or context_of(folder))
+            ):
+                found.setdefault(path.resolve(), folder)
+    return [*found.values()]
+
+
+def record_members(folder: CertificateFolder, before: Mapping[str, str], after: Mapping[str, str]) -> list[int]:
+    """Record a change of members, and return the removed nodes. The arguments have the URLs by node id.
+
+    A cluster on other machines, such as the rehearsal of a restore, may share the CA. It is not the directory's cluster.
+    """
+    places = {one.place for one in machines_of(folder).values()}
+    if not after or places.isdisjoint(map(host_and_port, before.values())):
+        return []
+    removed = {int(node): url for node, url in before.items() if node not in after}
+    with changing_notes(folder) as notes:
+        notes.readmit([*map(int, after), *removed])
+        notes.removed |= removed
+    return [*removed]

@@ -1,0 +1,24 @@
+"""The `.gitignore` of a cluster's directory. The tokens files hold only hashes, and stay tracked, so that revocations travel."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftctl.config.reading import read_bytes
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.secret_files import PUBLIC, NewFile
+from raftctl.errors import os_errors_as
+
+_HEADING: Final = "# raftctl: the keys, tokens, access files and data of cluster {cluster}."
+_PATTERNS: Final = ("*.key", "*.token", "/*-{cluster}.toml", "*.raftbackup", "/{domain}-*/data*")
+
+
+def ignore_secrets(folder: CertificateFolder, cluster: str) -> None:
+    """Add the patterns to the `.gitignore` next to the certificate directory. Patterns that were edited since stay so."""
+    path = folder.path.parent / ".gitignore"
+    with os_errors_as("config", f"{path} cannot be read"):
+        present = read_bytes(path) if path.exists() else b""
+    heading, *patterns = (line.format(cluster=cluster, domain=cluster.lower()).encode() for line in (_HEADING, *_PATTERNS))
+    if heading not in present:
+        earlier = [present] if present else []
+        folder.write([NewFile(path, b"\n".join([*earlier, heading, *patterns, b""]), PUBLIC)], replaces=True)

@@ -1,0 +1,46 @@
+"""Tells the operator of `cluster apply` where this copy of the directory is incomplete, so that no machine is left out silently."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from raftctl.actions.inventory import Inventory
+from raftctl.advice import NAME, Advice, Command
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_notes import how_to_record
+from raftctl.errors import CtlError
+from raftctl.runbook.apply.delivery import host_in
+from raftctl.session import Session
+from raftctl.text import node_list
+
+
+def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Inventory) -> None:
+    warn = session.output.warn
+    for node, url in inventory.unclear.items():
+        anew = Command("cluster new", NAME, host_in(url))
+        hint = Advice(how_to_record(folder, node), "to use its machine, then run", folder.command(anew))
+        warn(f"node {node} ({host_in(url)}) is left out, as it seems to be a former member", hint)
+    for place in folder.unmatched_machines():
+        warn(f"{place}/ is left out, because its certificate is not in {folder.path}", "get the latest copy of both")
+    if missing := sorted(inventory.members.keys() - folder.node_ids()):
+        warn(
+            f"this copy of the directory lacks {node_list(missing)}, whose settings and certificates stay as they are",
+            "get the latest copy",
+        )
+
+
+def explain_errors(folder: CertificateFolder, inventory: Inventory, errors: Mapping[int, CtlError]) -> None:
+    """Add a hint to each error that a gap in the directory may have caused."""
+    for node, error in errors.items():
+        if error.code == "command_failed" and (hint := how_to_get_key(folder, node)):
+            error.add_hint(hint)
+        if error.code == "unreachable" and inventory.members and node in inventory.new:
+            error.add_hint(how_to_record(folder, node))
+
+
+def how_to_get_key(folder: CertificateFolder, node: int) -> str:
+    """Return a sentence if a node's certificate is not sent for lack of its key, or ""."""
+    stem = f"node-{node}"
+    if stem not in folder.machines or folder.has_key(stem):
+        return ""
+    return f"to install its certificate, get {folder.key(stem)} from the copy that issued it"

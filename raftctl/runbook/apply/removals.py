@@ -1,0 +1,162 @@
+"""What `cluster apply` does about removed nodes: it disables their machines, and revokes the tokens of their timers.
+
+Such a machine may be gone or hang, so it has short time limits, and its failure never ends the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import msgspec
+
+from raft_engine.common.installer.machine import Report, Request, text_of
+from raft_engine.common.installer.timers import TIMERS
+from raft_engine.common.token_lines import TokenLine
+from raftctl.actions.inventory import Inventory, cluster_ids
+from raftctl.advice import Advice, Hint
+from raftctl.checks.findings import Finding, finding
+from raftctl.cluster.observation import Observation
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machine_notes import TimerNote, changing_notes, notes_of
+from raftctl.errors import CtlError
+from raftctl.runbook.apply.delivery import deliver, host_in
+from raftctl.runbook.framework import Run, Step
+from raftctl.text import node_list, printable
+
+_EXAMINE_S: Final = 30.0
+_DISABLE_S: Final = 150.0
+"""Longer than systemd waits before it kills a node that does not stop."""
+
+
+class Removals(msgspec.Struct, kw_only=True):
+    """The part of a run's state that concerns removed nodes.
+
+    Attributes:
+        urls: The removed nodes whose machines may still run something.
+        changes: The planned changes of each machine.
+        failed: Why a machine is not disabled.
+        serving: The nodes that are known to run.
+    """
+
+    urls: dict[int, str] = msgspec.field(default={})
+    changes: dict[int, list[str]] = msgspec.field(default={})
+    failed: dict[int, str] = msgspec.field(default={})
+    serving: list[int] = msgspec.field(default=[])
+
+    @property
+    def disabled(self) -> list[int]:
+        return [node for node in self.changes if node not in self.failed]
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether a machine that is known to run something was not disabled."""
+        return not self.failed.keys().isdisjoint([*self.serving, *self.changes])
+
+    def sentences(self) -> list[Advice]:
+        return [
+            Advice(f"on removed node {node} ({host_in(self.urls[node])}), whose data stays:", *map(printable, changes))
+            for node, changes in self.changes.items()
+        ]
+
+
+@dataclass(frozen=True)
+class LostTokens:
+    """The tokens that the timers of removed nodes have, by their hashes or ids. The journal does not get them."""
+
+    marks: set[str] = field(default_factory=set, repr=False)
+
+    def among(self, clients: Iterable[TokenLine], members: Collection[Report]) -> list[TokenLine]:
+        """Return the clients to revoke. A token that an operator has made, or that a member uses, stays valid."""
+        owners = {timer.owner for timer in TIMERS.values()}
+        used = {digest for report in members for digest in report.timers.values()}
+        own = [one for one in clients if one.name in owners and one.digest.hex() not in used]
+        return [one for one in own if self.marks & {one.id, one.digest.hex()}]
+
+
+def examine(
+    folder: CertificateFolder, inventory: Inventory, observed: Observation, *, is_busy: bool
+) -> tuple[Removals, LostTokens]:
+    """Make a dry run on the removed machines. `is_busy` says that another run is unfinished, and may add a node again."""
+    notes = notes_of(folder)
+    done = notes.decommissioned - inventory.answering
+    urls = {node: url for node, url in inventory.removed.items() if node not in done}
+    serving = sorted(inventory.answering)
+    if why := "another run is unfinished" if is_busy else _why_unsure(observed):
+        return Removals(failed=dict.fromkeys(urls, why), serving=serving), LostTokens()
+    requests = {node: replace(_request(folder, observed, node), dry_run=True) for node in urls}
+    reports, errors = deliver(urls, requests, limit_s=_EXAMINE_S) if urls else ({}, {})
+    changes = {node: report.changes for node, report in reports.items() if report.changes}
+    failed = _reasons(errors)
+    failed |= {node: "it answers, but not from its machine's service" for node in reports if node in {*serving} - {*changes}}
+    marks = {digest for report in reports.values() for digest in report.timers.values()}
+    marks |= {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
+    return Removals(urls=urls, changes=changes, failed=failed, serving=serving), LostTokens(marks)
+
+
+def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Step:
+    """Return the step that disables the machines of the plan."""
+
+    def rules(_run: Run, observed: Observation) -> list[Finding]:
+        return [still_removed(observed, removals.changes, again)]
+
+    def disable(run: Run) -> str:
+        observed = run.client.observe()
+        run.guard()
+        run.session.changes.has_changed = True
+        requests = {node: _request(folder, observed, node) for node in removals.changes}
+        reports, errors = deliver(removals.urls, requests, run.poll(_DISABLE_S), limit_s=_DISABLE_S)
+        removals.failed |= _reasons(errors)
+        return f"disabled {node_list([*reports])}" if reports else ""
+
+    return Step(name="disable", title="Disable the removed machines", rules=rules, do=disable)
+
+
+def still_removed(observed: Observation, nodes: Collection[int], again: Hint) -> Finding:
+    members = [node for node in observed.membership.members if node in nodes]
+    why = f"{node_list(members, 'is', 'are')} in the cluster" if members else _why_unsure(observed)
+    wanted = "the leader confirms the removal"
+    return finding("still-removed", not why, why or wanted, wanted, hint=Advice("to make a new plan", again))
+
+
+def record(
+    folder: CertificateFolder,
+    removals: Removals,
+    observed: Observation,
+    reports: Mapping[int, Report],
+    moved: Collection[str],
+) -> None:
+    """Write into the directory what the run has found. `moved` names the timers that the command line has placed."""
+    ids = {line.digest.hex(): line.id for line in folder.tokens()}
+    working = {
+        TimerNote(name, node, ids[digest])
+        for node, report in reports.items()
+        for name, digest in report.timers.items()
+        if digest in ids
+    }
+    placed = {*moved, *(timer.name for timer in working)}
+    with changing_notes(folder) as notes:
+        notes.timers = working | {timer for timer in notes.timers if timer.name not in placed}
+        notes.removed |= removals.urls
+        notes.decommissioned |= removals.urls.keys() - removals.failed.keys()
+        if not _why_unsure(observed):
+            notes.readmit(observed.membership.members)
+
+
+def _why_unsure(observed: Observation) -> str:
+    """Return why the members in a poll may not be the present ones, or ""."""
+    if observed.leader is None or not observed.quorum.takes_writes:
+        return "no leader with a quorum confirms the members"
+    if not observed.membership.committed or len(observed.membership.configs) > 1:
+        return "a change of members is in progress"
+    return ""
+
+
+def _request(folder: CertificateFolder, observed: Observation, node: int) -> Request:
+    files = {"ca.crt": text_of(folder.certificate("ca"))}
+    return Request(cluster=observed.cluster, node=node, files=files, disables=True, cluster_ids=cluster_ids(observed))
+
+
+def _reasons(errors: Mapping[int, CtlError]) -> dict[int, str]:
+    return {node: "; ".join(error.reasons) or error.message for node, error in errors.items()}

@@ -1,0 +1,160 @@
+"""How removed machines are told from new ones, what `cluster apply` does about them, and what `doctor` says."""
+
+from __future__ import annotations
+
+import random
+from unittest import mock
+
+import msgspec
+import pytest
+
+from raft_engine.common.installer.machine import Report
+from raftctl.actions import inventory, leftovers
+from raftctl.checks.diagnosis import DoctorInput
+from raftctl.checks.doctor import examine
+from raftctl.cluster.models import AuditLines
+from raftctl.config.known_clusters import KnownCluster, remember
+from raftctl.credentials.folder_context import record_members
+from raftctl.credentials.machine_folder import Machine
+from raftctl.credentials.machine_notes import notes_of, parse_notes, without_notes
+from raftctl.credentials.tokens import new_token
+from raftctl.errors import CtlError
+from raftctl.runbook.apply import removals
+from raftctl.runbook.apply.delivery import files_of
+from tests.commands.installed_host import append, describe
+from tests.raftctl.polls import BLANK, cases, poll
+
+URL = "https://127.0.0.4:9101"
+GONE = CtlError("unreachable", "no reply")
+TOKEN = new_token("operate", "backup-timer").line
+REMOVAL = {"at": "", "node": 1, "event": "membership_committed", "index": 5, "voters_before": [1, 4], "voters": [1]}
+
+
+class World:
+    """A cluster of nodes 1 to 3, and a directory that also has node 4."""
+
+    def __init__(self, directory):
+        self.folder, self.answer, self.history, self.observed = describe(directory)[0], GONE, [], poll()
+        with self.folder.together():
+            self.folder.put_machine("orders", Machine(4, "127.0.0.4", 9101, 7101), None)
+        self.session = session = mock.MagicMock()
+        session.settings.context_name = "demo"
+        session.engine_at().statuses_at = lambda urls, **_options: dict.fromkeys(urls, self.answer)
+        session.engine.audit_lines = lambda _nodes: {1: AuditLines(tuple(self.history))}
+
+    def note(self, line="# removed: node 4"):
+        append(self.folder.tokens_file, f"{line}\n")
+
+    def run(self, **own):
+        self.answer = poll(4, own={4: own}).status(4)
+
+    def take(self):
+        return inventory.take_inventory(self.session, self.folder, self.observed)
+
+    def examine(self, reply, *, is_busy=False):
+        answers = ({}, {4: reply}) if isinstance(reply, CtlError) else ({4: reply}, {})
+        with mock.patch.object(removals, "deliver", return_value=answers):
+            return removals.examine(self.folder, self.take(), self.observed, is_busy=is_busy)
+
+
+@pytest.fixture
+def world(raftctl, tmp_path):
+    return World(tmp_path)
+
+
+@cases(
+    "prepare, kind",
+    {
+        "a colleague's new machine": (lambda w: None, "new"),
+        "installed, and empty": (lambda w: w.run(**BLANK), "new"),
+        "another cluster on its host": (lambda w: w.run(cluster_id="f" * 32), "new"),
+        "recorded": (World.note, "removed"),
+        "has the log": (World.run, "removed"),
+        "in the history": (lambda w: w.history.append(REMOVAL), "removed"),
+        "added again, then lost": (lambda w: w.history.extend([REMOVAL, REMOVAL | {"index": 6, "voters": [1, 4]}]), "new"),
+        "seen by the context": (
+            lambda w: remember("demo", KnownCluster(w.observed.cluster_id, "demo", {URL: 4})),
+            "removed",
+        ),
+        "seen before a recovery": (lambda w: remember("demo", KnownCluster("f" * 32, "demo", {URL: 4})), "new"),
+    },
+)
+def test_a_removal_needs_evidence(world, prepare, kind):
+    prepare(world)
+    assert getattr(world.take(), kind) == {4: URL}
+
+
+def test_a_member_is_never_removed_and_loses_its_note(world):
+    world.note("# removed: node 1\n# removed: node 2\n# decommissioned: node 3")
+    assert ([*world.take().members], world.take().removed) == ([1, 2, 3], {})
+    removals.record(world.folder, removals.Removals(), world.observed, {}, ())
+    assert not notes_of(world.folder).former
+
+
+@cases(
+    "observed",
+    {
+        "added again": poll(3, learners=1),
+        "no leader": poll(leader=None),
+        "not committed": poll(membership={"committed": False}),
+    },
+)
+def test_the_step_checks_the_removal_again(world, observed):
+    rules = removals.disabling(world.folder, removals.Removals(changes={4: ["stop"]}), "").rules
+    assert [rules(None, one)[0].verdict.refuses for one in (world.observed, observed)] == [False, True]
+
+
+def test_nothing_is_planned_while_another_run_may_add_the_node_again(world):
+    world.note()
+    assert [world.examine(Report(changes=["stop"]), is_busy=is_busy)[0].disabled for is_busy in (False, True)] == [[4], []]
+
+
+def test_an_unreachable_machine_matters_only_while_its_node_answers(world):
+    world.note()
+    assert not world.examine(GONE)[0].is_incomplete
+    world.note("# decommissioned: node 4")
+    assert not world.examine(GONE)[0].failed
+    world.run()
+    assert world.examine(GONE)[0].is_incomplete
+
+
+def test_the_token_of_a_gone_timer_is_revoked_unless_a_member_uses_it(world):
+    world.note(f"# removed: node 4\n# timer: backups on node 4 with token {TOKEN.id}")
+    lost = world.examine(GONE)[1]
+    assert lost.among([TOKEN, new_token("operate", "backup-timer").line], [Report()]) == [TOKEN]
+    assert lost.among([TOKEN], [Report(timers={"backups": TOKEN.digest.hex()})]) == []
+
+
+def test_doctor_names_the_node_and_its_timer(world, monkeypatch):
+    def findings():
+        left = leftovers.find_leftovers(world.session, world.observed)
+        found = examine(DoctorInput(before=world.observed, now=world.observed, leftovers=left)).found
+        return {one.rule: one.severity for one in found if one.rule in {"strangers", "lost-timers"}}
+
+    monkeypatch.setattr(leftovers, "folders_of", lambda _settings: [world.folder])
+    world.note(f"{TOKEN}\n# removed: node 4\n# timer: backups on node 4 with token {TOKEN.id}")
+    world.run()
+    assert findings() == {"strangers": "warn", "lost-timers": "warn"}
+    world.answer = msgspec.structs.replace(world.answer, node_id=9)
+    world.folder.change_tokens(revoke=[TOKEN])
+    assert findings() == {"lost-timers": "info"}
+    removals.record(world.folder, removals.Removals(), world.observed, {}, ["backups"])
+    assert findings() == {}
+
+
+def test_a_removal_is_recorded_only_for_the_own_machines_and_is_not_sent(world):
+    sent, other = files_of(world.folder, 1), {"1": "https://127.0.1.1:9101"}
+    assert record_members(world.folder, other | {"4": "https://127.0.1.4:9101"}, other) == []
+    assert record_members(world.folder, other | {"4": URL}, other) == [4]
+    assert (notes_of(world.folder).removed, files_of(world.folder, 1)) == ({4: URL}, sent)
+
+
+def test_notes_survive_any_order_and_leave_other_lines_alone():
+    rng = random.Random(1)
+    starts = ["# removed: node ", " #decommissioned: node ", "# timer: repairs on node ", "# revoked: ", "read ann ", ""]
+    ends = ["", " ", f" at {URL}", " with token 0a", "9" * 30, "ü"]
+    for _ in range(300):
+        lines = [f"{rng.choice(starts)}{rng.randrange(3)}{rng.choice(ends)}\n" for _ in range(8)]
+        notes = parse_notes("".join(lines))
+        assert parse_notes("".join(reversed(lines))) == parse_notes("\n".join(notes.lines())) == notes
+        assert without_notes("".join(lines)) == "".join(line for line in lines if not parse_notes(line).lines())
