@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from pathlib import Path
 
 import pytest
@@ -30,8 +31,14 @@ def failure(*words: str, host: str = "n1", limit_s: float = 300) -> CtlError:
 
 def test_words_arrive_unchanged() -> None:
     draw = random.Random(1)
-    words = ["".join(draw.choices(" '\"\\$`(){};&|*~#!-\né", k=draw.randrange(8))) for _ in range(300)]
+    words = ["".join(draw.choices(" '\"\\$`(){};&|*~#!-\né.%07c", k=draw.randrange(8))) for _ in range(300)]
     assert run_on("n1", ["printf", r"%s\0", *words], "a test").stdout.split("\0")[:-1] == words
+
+
+def test_the_login_shell_gets_nothing_that_tcsh_or_fish_would_change(login: Path) -> None:
+    login.write_text(f'printf %s "$*" > {login}.line')
+    run_on("n1", ["true", "a\nb", "!c", "d\\\\"], "a test")
+    assert not re.search(r"\n|!|\\[\\']", Path(f"{login}.line").read_text("utf-8"))
 
 
 def test_the_input_arrives_whole() -> None:

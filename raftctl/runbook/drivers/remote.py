@@ -27,7 +27,10 @@ from raftctl.text import human_seconds, printable
 _SSH: Final = ("ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oConnectTimeout=10", "-oServerAliveInterval=10")
 _SSH_FAILED: Final = 255
 _MARK: Final = "raftctl-command-begins"
-_MARKED: Final = f'echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
+_ESCAPES: Final = {ord(one): f"\\0{ord(one):03o}" for one in "\\\n!"}
+"""The login shell may be tcsh or fish, in which single quotes do not protect these characters. `printf` restores them."""
+_UNESCAPE: Final = 'for word do word=$(printf %b. "$word"); shift; set -- "$@" "${word%.}"; done'
+_MARKED: Final = f'{_UNESCAPE}; echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
 _LOGIN_TROUBLES: Final = {
     "IDENTIFICATION HAS CHANGED": ("the host key has changed", "find out why; ssh shows how to remove the old key"),
     "Host key verification failed": ("the host key is unknown", "log in once, and compare the key's fingerprint"),
@@ -72,7 +75,9 @@ def run_on(
     host = host.strip("[]")
     if not re.fullmatch(r"[\w:][\w.:%-]*", host):  # a ProxyCommand passes the host to a shell
         raise CtlError("config", f"{what}: {host!r} is not the name or the address of a host")
-    remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *words])
+    remote = shlex.join(
+        ["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *(word.translate(_ESCAPES) for word in words)]
+    )
     where = f"{what} on {host}"
     login = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
     _, began, stdout = login.stdout.partition(f"{_MARK}\n")
