@@ -218,3 +218,11 @@ def test_a_machine_with_several_nodes_is_not_rebooted(raftctl, machines, monkeyp
 
 def test_no_other_driver_reboots(raftctl):
     raftctl(f"{REBOOT} --driver http", code=2)
+
+
+def test_a_failed_start_is_reported_with_the_nodes_own_error(raftctl, machines):
+    script = '[ "$1" != start ] || { echo Job failed >&2; exit 1; }; echo "$1" > "$ROOT/asked"'
+    fake_ssh.program(machines.root, "systemctl", script)
+    fake_ssh.program(machines.root, "journalctl", "echo the address is in use")
+    printed = raftctl("rolling-restart --only 3 --driver ssh --yes -o json", code=9).error["message"]
+    assert ("address is in use" in printed, "Job failed" in printed) == (True, False)

@@ -9,10 +9,12 @@ Source: docs/runbooks.md.
 from __future__ import annotations
 
 import shlex
+import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
-from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE
+from raft_engine.common.service_layout import SERVICE, SERVICE_CONFIG, SERVICE_ENGINE, SERVICE_UNIT
 from raftctl.advice import Advice, Command, OtherCommand
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
@@ -29,6 +31,8 @@ _COMMANDS: Final = {
     "--recover-until {recover_until} --expect-boot {expect_boot} --reason={reason}",
     "restore": f"{_ENGINE} restore --config {SERVICE_CONFIG} --retired {{retired}}",
 }
+_LOGIN_S: Final = 10.0
+"""The time that may pass until a command begins on the machine."""
 _NOT_INSTALLED, _OTHER_NODE = 97, 98
 _IF_THIS_NODE: Final = rf"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
@@ -73,10 +77,30 @@ class SshDriver(CommandDriver):
         words = self._words(verb, more)
         if verb != "check":
             self.run.quote(f"{self.host}# {shlex.join(words)}")
+        began = time.monotonic()
         try:
             return self.on_machine(words, verb)
         except CtlError as error:
             if error.code == "lock_lost":
                 raise
+            has_failed_to_start = verb == "start" and error.code == "command_failed"
+            logged = self._error_since(began) if has_failed_to_start else ""
+            message = f"node {self.node} on {self.host} did not start{logged}" if logged else error.message
             # To a step, other codes would mean that the node itself has refused, or cannot be reached.
-            raise CtlError("command_failed", error.message, hint=error.hint) from error
+            raise CtlError("command_failed", message, hint=error.hint) from error
+
+    def _error_since(self, began: float) -> str:
+        """Return the node's last error as the end of a message, or "". systemctl only says where to look for it."""
+        since = f"--since=-{time.monotonic() - began + _LOGIN_S:.0f}s"
+        words = [
+            "journalctl",
+            "--quiet",
+            "--output=cat",
+            "--priority=err",
+            "--lines=1",
+            since,
+            f"_SYSTEMD_UNIT={SERVICE_UNIT}",
+        ]
+        with suppress(CtlError):
+            return last_lines(self.on_machine(words, "log"))
+        return ""
