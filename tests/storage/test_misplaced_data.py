@@ -80,3 +80,16 @@ def test_a_volume_that_is_not_mounted_is_named(tmp_path):
     assert look(tmp_path / "n1", fstab) == ""
     fstab.write_text(f"UUID=2 {point} ext4 noauto 0 2\n")
     assert look(volume / "n1", fstab) == ""
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+@pytest.mark.parametrize("is_source_hidden", [False, True])
+def test_a_bind_mount_within_one_file_system_is_seen(tmp_path, monkeypatch, is_mounted, is_source_hidden):
+    source, point, fstab, mounts = (tmp_path.resolve() / name for name in ("source", "point", "fstab", "mounts"))
+    point.mkdir()
+    if not is_source_hidden:
+        source.symlink_to(point if is_mounted else tmp_path)
+    fstab.write_text(f"{source} {point} none bind 0 0\n")
+    mounts.write_text(f"2 1 8:1 {source if is_mounted else point} {point} rw - ext4 /dev/sda1 rw\n")
+    monkeypatch.setattr("raft_engine.storage.directory.misplaced_data._MOUNTS", mounts)
+    assert (look(point, fstab) == "") == is_mounted

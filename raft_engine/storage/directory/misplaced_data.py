@@ -28,6 +28,7 @@ from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import NodeId
 
 _FSTAB: Final = Path("/etc/fstab")
+_MOUNTS: Final = Path("/proc/self/mountinfo")
 _SIBLINGS_MAX: Final = 1000
 
 
@@ -92,6 +93,24 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
             continue
         point = Path(fields[1].replace("\\040", " "))
         is_on_path = real.is_relative_to(point) or path.is_relative_to(point)
-        if point.is_absolute() and is_on_path and not os.path.ismount(os.path.realpath(point)):
+        if not point.is_absolute() or not is_on_path or os.path.ismount(os.path.realpath(point)):
+            continue
+        is_bind = not {"bind", "rbind"}.isdisjoint(fields[3].split(","))
+        if not (is_bind and _is_bound(Path(fields[0].replace("\\040", " ")), point)):
             return point
     return None
+
+
+def _is_bound(source: Path, point: Path) -> bool:
+    """Return whether a directory is mounted at another place in its own file system, which `ismount` cannot see.
+
+    The list of mounts serves only if the source is hidden from this process. There, a directory that is mounted
+    on itself does not count, because systemd's sandbox does that with every writable one.
+    """
+    with suppress(OSError):
+        return source.samefile(point)
+    real = os.path.realpath(point).replace(" ", "\\040")
+    with suppress(OSError):
+        mounts = [line.split(" ")[3:5] for line in _MOUNTS.read_text("utf-8", "replace").split("\n") if line]
+        return any(place == real and not real.endswith(root) for root, place in mounts)
+    return False
