@@ -33,7 +33,7 @@ from raftctl.session import Session
 from raftctl.text import printable
 
 _SETTLE_S: Final = 10.0
-"""How long to wait after a fix, until the leader reaches the node again and the node's alarms end."""
+"""How long to wait after a fix or a restart, until the leader reaches the node again and the node's alarms end."""
 _REASON_MAX: Final = 300
 
 
@@ -102,9 +102,20 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         elif not is_thorough:
             is_thorough = True
             continue
-        may_pass = problems - known or any(node == fix.node for _rule, node in problems for fix in fixes)
+        may_pass = bool(problems - known) or any(node == fix.node for _rule, node in problems for fix in fixes)
+        if _is_changing(facts) and exit_code(facts, report) and not session.flags.dry_run:
+            may_pass = True
+            settling = settling or Deadline(_SETTLE_S)
         if settling is None or not may_pass or not settling.again():
             return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
+
+
+def _is_changing(facts: DoctorInput) -> bool:
+    """Return whether a diagnosis may have caught a planned restart between two of its requests."""
+    if facts.run is not None and facts.run.running:
+        return True
+    before, now = ({(one.node_id, one.leader) for one in poll.statuses} for poll in (facts.before, facts.now))
+    return before != now or bool(facts.broken_links)
 
 
 def _due(session: Session, observed: Observation, report: Report, done: list[Fix], stopped: list[str]) -> Iterator[Fix]:

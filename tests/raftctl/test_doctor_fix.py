@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import shutil
 
@@ -9,6 +10,7 @@ import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
+from raftctl.commands import doctor
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.past_runs import PAST_RUNS_KEY
 from tests.raftctl.fake_cluster import REFUSED, problem
@@ -264,3 +266,17 @@ def test_it_stops_if_writes_would_stop_during_the_rebuild(raftctl, among_fakes):
         cluster.damage(2)
         assert ["too few" in line for line in raftctl(FIX, code=10).data["stopped"]] == [True]
     assert cluster.mutations == []
+
+
+@pytest.mark.parametrize(("silent_polls", "code"), [(1, 0), (10_000, 10)])
+def test_a_node_that_restarts_during_the_diagnosis_fails_no_timer(cluster, raftctl, monkeypatch, silent_polls, code):
+    second_poll, polls = doctor._second_poll, itertools.count()
+
+    def during_restart(session):
+        with monkeypatch.context() as patch:
+            if next(polls) < silent_polls:
+                patch.setattr(cluster, "down", {3: REFUSED})
+            return second_poll(session)
+
+    monkeypatch.setattr(doctor, "_second_poll", during_restart)
+    raftctl(FIX, code=code)
