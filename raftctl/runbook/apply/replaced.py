@@ -24,8 +24,11 @@ def sender_of(certificates: Path) -> str:
 
 
 def copy_id(certificates: Path) -> str:
-    """Return the id of this copy. A pull keeps it. A fresh checkout or a restored copy has another, also at the same path."""
-    return digest_of([sender_of(certificates), certificates.stat().st_ino])[:12]
+    """Return the id of this copy, which a pull keeps.
+
+    A fresh checkout or a restored copy has another id even at the same path, because it creates the CA's file anew.
+    """
+    return digest_of([sender_of(certificates), (certificates / "ca.crt").stat().st_ctime_ns])[:12]
 
 
 def add_unused(report: Report, version: str, used: NodeSettings | CtlError) -> None:
@@ -74,4 +77,4 @@ def _replaces(sender: str | None, differences: list[Difference]) -> str:
     if not sender:
         return f"this replaces {values}, whose origin was not recorded"
     day = max(one.applied_at or "" for one in differences).partition("T")[0]
-    return f"this replaces {values}, which someone else applied on {day}, from {sender}"
+    return f"this replaces {values}, which was applied on {day} from another copy, {sender}"
