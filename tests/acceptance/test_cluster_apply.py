@@ -130,7 +130,10 @@ def test_a_sole_voter_gets_a_setting(machines):
     machines.begin()
     with (machines.directory / "orders-eu-1/node.toml").open("a") as file:
         file.write("[storage]\nsnapshots_to_keep = 2\n")
-    assert machines.apply("--override", "writes-go-on").data["restarted"] == [1]
+    (planned,) = machines.apply("--override", "writes-go-on", "--dry-run").data["differences"]
+    assert (planned["node"], planned["name"], planned["old"], planned["new"]) == (1, "storage.snapshots_to_keep", None, 2)
+    result = machines.apply("--override", "writes-go-on").data
+    assert (result["restarted"], result["differences"]) == ([1], [planned])
     assert machines.apply().data["changed"] is False
 
 

@@ -35,6 +35,7 @@ FOLLOWED = {
     "maintenance.md": [
         *("drain", "rolling-restart", "Reboot the machines", "Add nodes", "Remove nodes"),
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade node by node"),
+        *("The way back", "Upgrade the operating system"),
     ],
     "rejoin.md": ["rejoin-node", "Retired data", "Empty a node by hand", "Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],

@@ -98,7 +98,7 @@ def test_a_secure_cluster_is_formed_and_grown(page):
     assert "no admin is left" in page._cluster[2].log.read_text()
 
 
-def test_timers_a_renewal_and_an_upgrade(page):
+def test_timers_a_renewal_an_upgrade_and_the_way_back(page):
     cluster = page._cluster
     page.deploy()
     page.follow("disaster.md", "Daily backup")
@@ -107,10 +107,16 @@ def test_timers_a_renewal_and_an_upgrade(page):
     page.type(f"RAFTCTL_CONFIG={cluster[2].config.with_name('doctor-fix.toml')} raftctl rejoin-node 3 --dry-run")
     page.follow("security.md", "Renew a certificate")
     assert cluster[3].config.with_name("node-3.crt").read_text() == (cluster.directory / "certs/node-3.crt").read_text()
+    cluster[3].software.write_text("#!/no/such/python\n")
+    page.follow("maintenance.md", "Upgrade the operating system")
+    assert cluster[3].software.parents[1].name.endswith("-rebuilt")
     earlier = cluster[1].software
+    shutil.copytree(cluster.directory / "wheels", cluster.directory / "wheels-0.5.0")
     write_wheels(cluster.directory / "wheels", first=": newer")
     page.follow("maintenance.md", "Upgrade node by node")
     assert cluster[1].software != earlier
+    page.follow("maintenance.md", "The way back")
+    assert cluster[1].software == earlier
 
 
 def test_a_node_moves_to_a_larger_disk(page):
