@@ -45,6 +45,7 @@ class Request:
         allows_revoked: Whether credentials may return after they were removed.
         keeps_previous: Whether to remember the node's software and settings, until it is back with the new ones.
         is_up: Whether the node takes part in its cluster. If it was started since the last change, it is back.
+        is_tried: Whether the plan has found that the present software starts, which saves trying it again.
         rolls_back: Whether to put back what is remembered, instead of installing anything.
         disables: Whether to disable the units of a removed node, instead of installing anything.
         cluster_ids: The ids that the data of that node may have.
@@ -67,6 +68,7 @@ class Request:
     allows_revoked: bool = False
     keeps_previous: bool = False
     is_up: bool = False
+    is_tried: bool = False
     rolls_back: bool = False
     disables: bool = False
     cluster_ids: list[str] = field(default_factory=list)

@@ -112,6 +112,7 @@ class Apply(Runbook):
             sender=sender_of(self._folder.path) if with_files else "",
             copy=copy_id(self._folder.path) if with_files else "",
             approved=self.state.approved.get(node),
+            is_tried=node in self.state.approved and node not in self.state.broken,
         )
 
     # -- the plan ----------------------------------------------------------------------------------
