@@ -42,6 +42,7 @@ import os
 import secrets
 import socket
 import sys
+import threading
 import time
 from collections import deque
 from typing import Any, Final, Self, cast
@@ -50,10 +51,11 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.leaving import UNRELEASED, withdraw
 from raft_engine.recipes.member import MemberClient
 from raft_engine.recipes.shared_state import READS_GRANTS, Grant, LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.recipes.styles import Owner_co, Recipe, styled
-from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_ms
+from raft_engine.recipes.waiting import RETRY_S, OverdueError, Place, Watcher, deadline_after, soon_after, ttl_in_ms
 from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
@@ -66,6 +68,7 @@ _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
 """The latest owners whose release has failed. The other waiters of their process keep their places
 alive, so the lock still comes to them. The first waiter then repeats the release.
 """
+_INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
 logger = logging.getLogger("raft_engine.recipes")
@@ -89,8 +92,12 @@ class Holder:
         self.is_over = False
         """Whether the lock was refused, released or found to be lost."""
         self.was_replaced = False
+        self.client: Watcher = shared.raft_client
+        self.thread = threading.current_thread()
+        self._decision = threading.Lock()
+        """Taken once: either to give the lock to the caller, or to dismiss the caller."""
         self._shared = shared
-        self._style = shared.raft_client.style
+        self._style = self.client.style
         self._name = name
         self._ttl_ms = ttl_ms
         self._has_lease = True
@@ -113,28 +120,48 @@ class Holder:
 
     async def acquire(self, deadline: float) -> bool:
         """Return whether the lock was taken before `deadline`. If not, leave the lock's queue."""
+        UNRELEASED.add(self)
         try:
             with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
-                if await self._acquire(place, deadline):
+                if await self._acquire(place, deadline) and self._decision.acquire(blocking=False):
                     place.line.holder = self.owner
                     return True
         except GeneratorExit:  # the caller's event loop has ended
             raise
+        except OverdueError:
+            self.leave_later()
+            return False
         except BaseException as error:
             if self.is_over:
-                raise
-            if self._style is BLOCKING and not isinstance(error, Refused):
-                await self.leave()  # release now, because the program may be about to end
+                UNRELEASED.discard(self)
+            elif isinstance(error, Refused):
+                self.leave_later()
             else:
-                self._style.start(self.leave(), f"lock-{self._name}")
+                await withdraw(self)
             raise
-        await self.leave()
+        await self.release()
+        if self._is_dismissed:
+            await self._until_stopped(deadline)
         return False
+
+    def dismiss(self) -> bool:
+        """Keep the caller from getting the lock, from any thread. Return False if it is too late."""
+        return self._decision.acquire(blocking=False)
+
+    @property
+    def _is_dismissed(self) -> bool:
+        return self._decision.locked()
+
+    async def _until_stopped(self, deadline: float) -> None:
+        """Wait outside the queue, until the member raises `Stopped` or the process is gone."""
+        watch = self._shared.raft_watch_lock(self._name, self.owner)
+        while time.monotonic() < deadline:
+            await watch.next(deadline)
 
     async def _acquire(self, place: Place, deadline: float) -> bool:
         expired: int | None = 0
         has_asked, late_grants = False, 0
-        while expired is not None:
+        while expired is not None and not self._is_dismissed:
             asked_at, lease_from = time.monotonic(), self.now()
             try:
                 token = await self._ask(expired)
@@ -190,10 +217,11 @@ class Holder:
             period_s = self._ttl_ms / 1000 / RENEWALS if self._has_lease and place.is_first else math.inf
             if place.renewed_at + period_s <= time.monotonic() < deadline:
                 place.renewed_at = time.monotonic()
-                await self._stay(self.owner)
+                await soon_after(deadline, self._style, self._stay(self.owner))
             read_at, waits = self.now(), place.is_first and time.monotonic() < deadline
             try:
-                turn = await (watch.next(min(deadline, place.renewed_at + period_s)) if waits else watch.now())
+                until = min(deadline, place.renewed_at + period_s)
+                turn = await (soon_after(deadline, self._style, watch.next(until)) if waits else watch.now())
             except Refused:
                 if time.monotonic() >= deadline:
                     raise
@@ -253,18 +281,34 @@ class Holder:
         else:
             return
         if self.was_replaced or not self.is_over:  # otherwise the caller is already releasing the lock
-            self.is_over = True
-            # The last renewal may have taken the lock again, if it was free.
-            self._style.start(self.leave(), f"lock-{self._name}")
+            self.leave_later()  # the last renewal may have taken the lock again, if it was free
+
+    def leave_later(self) -> None:
+        """Leave in the background, because the cluster may not be answering."""
+        self.is_over = True
+        UNRELEASED.add(self)
+        self._style.start(self.leave(), f"lock-{self._name}")
+
+    async def release(self) -> bool:
+        """Do what `leave` does, even if the caller is interrupted meanwhile."""
+        try:
+            return await self.leave()
+        except GeneratorExit:  # the caller's event loop has ended
+            raise
+        except BaseException:
+            await withdraw(self)
+            raise
 
     async def leave(self) -> bool:
         """Release the lock, or stop waiting for it. Return False if the lock was lost before it expired."""
         self.is_over = True
-        with contextlib.suppress(RaftError):  # after an error, the lock or the place in the queue expires by itself
+        try:
             was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
-            return was_held or self.now() >= self.held_until
-        _ABANDONED.append(self.owner)
-        return True
+        except RaftError:  # the lock or the place in the queue expires by itself
+            _ABANDONED.append(self.owner)
+            was_held = True
+        UNRELEASED.discard(self)
+        return was_held or self.now() >= self.held_until
 
 
 class _Interruption:
@@ -343,8 +387,8 @@ class SharedLock(Recipe[Owner_co]):
 
     @styled
     def acquire(self) -> bool:
-        """Take the lock without a `with` block. The lock is renewed until `release`, and nothing
-        interrupts the holder.
+        """Take the lock without a `with` block. The lock is renewed until `release` or the end of
+        the program, and nothing interrupts the holder.
 
         Returns:
             False if the lock did not become free within `wait_s`.
@@ -402,18 +446,19 @@ class SharedLock(Recipe[Owner_co]):
         if holder is None or not self._is_entered:
             raise RuntimeError(f"the lock {self.name!r} is not taken by this object")
         self._is_entered = False
-        if holder.is_inherited:
+        if holder.is_inherited or (holder.is_over and sys.is_finalizing()):
             return
         with self._use:
-            was_held, style = holder.is_held, self._shared.raft_client.style
+            was_held = is_own = holder.is_held
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
-            if style is BLOCKING and was_held:
-                is_own = await holder.leave()
+            if not was_held:
+                holder.leave_later()
+            elif leaving_with in _INTERRUPTS:
+                await withdraw(holder)
             else:
-                leaving: Any = style.start(holder.leave(), f"lock-{self.name}")
-                is_own = was_held and await asyncio.shield(leaving)
+                is_own = await holder.release()
         must_tell = leaving_with is None and not (is_block and self._shared.raft_codec.has_exact_calls is False)
         if not is_own and (must_tell or (was_interrupted and leaving_with is asyncio.CancelledError)):
             why = (

@@ -18,7 +18,7 @@ from raft_engine.api.pending_write import missing_quorum
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.problems import ProblemError
-from raft_engine.recipes import once
+from raft_engine.recipes import leaving, once
 from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
 from raft_engine.recipes.announcing import Announcer, members_of
 from raft_engine.recipes.calls import Failure, NoSuchCall, NotYetSupported, as_reply, decode_call, reply_to_command
@@ -27,6 +27,7 @@ from raft_engine.recipes.copies import detached
 from raft_engine.recipes.slow_queries import SlowQueries
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import LARGE_BYTES, InThread
+from raft_engine.service.sync_handle import SyncRaft
 from raft_engine.types.reply import Reply
 
 WATCH_MAX_S: Final = 60.0
@@ -150,6 +151,9 @@ class MemberClient:
         self._machine = machine
         self._writer = once.SessionWriter(AWAITED, lambda: missing_quorum(handle.metrics()))
         self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
+        raft = handle.raft if isinstance(handle, SyncRaft) else handle
+        if isinstance(raft, ServiceRaft):
+            raft.before_shutdown = lambda: leaving.before_shutdown(handle)
 
     @property
     def all_know_sessions(self) -> bool:

@@ -7,6 +7,7 @@ cannot take a claim that was renewed meanwhile.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
@@ -15,7 +16,7 @@ from raft_engine.api.call_style import Style
 from raft_engine.recipes.calls import NotYetSupported
 from raft_engine.recipes.shared_state import Claim, SharedState
 from raft_engine.recipes.styles import Awaited, Owner_co, Recipe, styled
-from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
+from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, OverdueError, Place, deadline_after, soon_after, ttl_in_ms
 
 REPORTS_S: Final = 3.0
 """How long `claim` waits for the members of a cluster that has just formed to report their
@@ -132,9 +133,10 @@ class SharedQueue(Recipe[Owner_co]):
         while (ready := await watch.now()) is not None:
             if (found := await get(*ready)) is not None:
                 return found
-        with Place((id(self._shared), "queue", self.name, with_claims), self._shared.raft_client.style) as place:
+        style = self._shared.raft_client.style
+        with Place((id(self._shared), "queue", self.name, with_claims), style) as place, contextlib.suppress(OverdueError):
             while time.monotonic() < deadline and await place.until_first(deadline):
-                if (ready := await watch.next(deadline)) is not None:
+                if (ready := await soon_after(deadline, style, watch.next(deadline))) is not None:
                     if (found := await get(*ready)) is not None:
                         return found
                     watch.forget()

@@ -6,14 +6,16 @@ the cluster, and the others sleep until the first caller wakes them.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Hashable
-from typing import Any, Final, Protocol, Self
+from collections.abc import Coroutine, Hashable
+from concurrent.futures import Future
+from typing import Any, Final, Protocol, Self, TypeVar
 
-from raft_engine.api.call_style import Style
+from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import Refused
 from raft_engine.recipes.codec import Request
@@ -22,6 +24,52 @@ from raft_engine.types.reply import Reply
 RETRY_S: Final = 0.1
 """The pause of a waiting caller after the cluster has not answered."""
 SECONDS_MAX: Final = 10 * 365 * 86400
+GRACE_S: Final = 2.0
+"""How long a caller whose wait is over still waits for the cluster. That is enough to pass one silent member."""
+T = TypeVar("T")
+
+
+class OverdueError(Exception):
+    """The cluster has not answered within `GRACE_S` after a deadline."""
+
+
+async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a request whose own time limit may end long after `deadline`.
+
+    Raises:
+        OverdueError: The request was cancelled, or goes on in a thread if it blocks.
+    """
+    if deadline == math.inf:
+        return await request
+    limit_s = deadline + GRACE_S - time.monotonic()
+    if style is not AWAITED:
+        return await _from_thread(request, limit_s)
+    try:
+        async with asyncio.timeout(limit_s):
+            return await request
+    except TimeoutError:
+        raise OverdueError from None
+
+
+async def _from_thread(request: Coroutine[Any, Any, T], limit_s: float) -> T:
+    done = BLOCKING.signal()
+    outcome: Future[T] = Future()
+
+    async def run() -> None:
+        try:
+            outcome.set_result(await request)
+        except BaseException as error:  # noqa: BLE001 (raised in the caller)
+            outcome.set_exception(error)
+        done.set()
+
+    running = run()
+    try:
+        BLOCKING.start(running, "raft-wait")
+    except RuntimeError:  # the process is ending, or may have no more threads
+        await running
+    if not await done.wait(limit_s):
+        raise OverdueError
+    return outcome.result()
 
 
 def deadline_after(wait_s: float | None) -> float:

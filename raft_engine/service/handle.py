@@ -75,6 +75,8 @@ class ServiceRaft(Raft):
         self.queries: QueryWatch
         self.value_queries: QueryWatch
         """The queries of `watch`. Their pauses must not delay the waiters for locks and queues in `queries`."""
+        self.before_shutdown: Callable[[], Awaitable[None]] | None = None
+        """Makes the last writes of the recipes."""
         self._ending: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
@@ -287,6 +289,8 @@ class ServiceRaft(Raft):
         await asyncio.shield(self._ending)
 
     async def _end(self) -> None:
+        if self.before_shutdown is not None:
+            await self.before_shutdown()
         await self._close()
         self.mark_closed()
 

@@ -75,11 +75,11 @@ PARTS = {
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks waiting"),
-        _files("tests/recipes/test_", "lock_timing lock_grants waiting leases locks queues"),
+        _files("tests/recipes/test_", "lock_timing lock_grants leaving waiting leases locks queues"),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state leases"),
-        _files("tests/recipes/test_", "locks queues queue_calls leases time_notes shared_state recipes classes"),
+        _files("tests/recipes/test_", "locks leaving queues queue_calls leases time_notes shared_state recipes classes"),
     ),
 }
 

@@ -12,6 +12,7 @@ from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import OutcomeUnknown, Refused
 from raft_engine.recipes.calls import NotYetSupported
 from raft_engine.recipes.member import MemberClient
+from raft_engine.recipes.waiting import GRACE_S
 from tests.recipes.virtual_time import PROMPT, Client, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
 
 
@@ -215,23 +216,14 @@ async def test_a_waiter_that_fails_when_its_turn_comes_passes_the_lock_on():
 
 
 @in_virtual_time
-async def test_a_cancelled_waiter_does_not_wait_until_it_has_left_the_queue():
+async def test_a_cancelled_waiter_waits_only_briefly_until_it_has_left_the_queue():
     job = Job()
     job.occupy()
     job.client.plan("lock_release", Fate(request_s=5))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(job.lock().acquire(), 1)
-    assert 1 == now()
-
-
-@pytest.mark.usefixtures("background")
-@in_virtual_time
-async def test_a_blocking_waiter_leaves_the_queue_before_its_program_exits():
-    job = Job(Shared)
-    job.occupy()
-    job.client.plan("watch", Fate(SystemExit()))
-    with pytest.raises(SystemExit):
-        job.lock().acquire()
+    assert 1 + GRACE_S == now()
+    await asyncio.sleep(4)
     assert () == job.inspect().waiting
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from raft_engine import AsyncShared, Shared
 from raft_engine.errors import OutcomeUnknown, Refused
-from raft_engine.recipes import locks, waiting
+from raft_engine.recipes import leaving, locks, queues, waiting
 from raft_engine.recipes.calls import as_reply
 from raft_engine.testing.memory_cluster import MemoryClient, MemoryCluster
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -52,7 +52,7 @@ def in_virtual_time(test):
     @functools.wraps(test)
     def run(**arguments):
         with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=_Loop) as runner:
-            for module in (locks, waiting):
+            for module in (leaving, locks, queues, waiting):
                 patch.setattr(module, "time", SimpleNamespace(monotonic=runner.get_loop().time))
             runner.run(test(**arguments))
 

@@ -1,0 +1,101 @@
+"""Gives up locks and places in their queues when a caller, a member or a process ends.
+
+Each of them waits at most `GRACE_S` for the cluster. What is not released expires after its `ttl_s`.
+A lock is never released while its holder may still be working.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import threading
+import time
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from raft_engine.api.call_style import AWAITED, BLOCKING
+from raft_engine.common.threads import in_daemon_thread
+from raft_engine.recipes import waiting
+from raft_engine.recipes.waiting import OverdueError, Watcher, soon_after
+
+
+class Use(Protocol):
+    """One use of a lock. See `locks.Holder`."""
+
+    client: Watcher
+    thread: threading.Thread
+    is_over: bool
+
+    @property
+    def is_inherited(self) -> bool: ...
+
+    def dismiss(self) -> bool: ...
+
+    async def leave(self) -> bool: ...
+
+
+UNRELEASED: Final[set[Use]] = set()
+"""The uses that may have a lock or a place in the cluster."""
+
+
+async def withdraw(use: Use) -> None:
+    """Wait a short time for a release, which then goes on in the background."""
+    if use.client.style is BLOCKING:
+        with contextlib.suppress(OverdueError):
+            await soon_after(time.monotonic(), BLOCKING, use.leave())
+    else:
+        await _withdraw_despite_cancellation(use)
+
+
+async def _withdraw_despite_cancellation(use: Use) -> None:
+    """`asyncio.run` ends by cancelling all tasks, and waits only for those. So the caller's task
+    repeats a cancelled release, and delays its own cancellation.
+    """
+    until = AWAITED.now() + waiting.GRACE_S
+    cancellation = None
+    leaving = AWAITED.start(use.leave(), "raft-leave")
+    while not leaving.done() and AWAITED.now() < until:
+        try:
+            await asyncio.wait([leaving], timeout=until - AWAITED.now())
+        except asyncio.CancelledError as error:
+            cancellation = error
+        if leaving.cancelled():
+            leaving = AWAITED.start(use.leave(), "raft-leave")
+    if cancellation is not None:
+        raise cancellation
+
+
+async def before_shutdown(handle: object) -> None:
+    """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
+    own = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
+    if ended := [use for use in own if use.dismiss() or use.is_over]:
+        with contextlib.suppress(RuntimeError):  # no thread can be started
+            await in_daemon_thread(lambda: _release(ended), "raft-leave")
+
+
+@atexit.register
+def _at_exit() -> None:
+    """Release everything except the locks of threads that still run.
+
+    The end of an event loop would be too early, because a program may hold a lock beyond it.
+    """
+    running = {*threading.enumerate()} - {threading.current_thread()}
+    own = [use for use in UNRELEASED.copy() if not use.is_inherited]
+    _release([use for use in own if use.dismiss() or use.is_over or use.thread not in running])
+
+
+def _release(uses: Sequence[Use]) -> None:
+    """Block until the uses are released, or `GRACE_S` has passed."""
+    began = time.monotonic()
+    awaited = [use for use in uses if use.client.style is AWAITED]
+
+    async def leave_awaited() -> None:
+        await asyncio.gather(*(use.leave() for use in awaited))
+
+    with contextlib.suppress(Exception):  # no caller is left to tell
+        for use in uses:
+            if use.client.style is BLOCKING:
+                BLOCKING.run(soon_after(began, BLOCKING, use.leave()))
+        if awaited:
+            asyncio.run(soon_after(began, AWAITED, leave_awaited()))
