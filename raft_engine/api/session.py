@@ -45,11 +45,14 @@ class Session:
         id: The session's id, which is the index of the entry that opened it.
     """
 
-    def __init__(self, session: int, send: SendWithin, cause: Callable[[], str], style: Style = AWAITED) -> None:
+    def __init__(
+        self, session: int, send: SendWithin, cause: Callable[[], str], style: Style = AWAITED, scale: float = 1
+    ) -> None:
         self.id = session
         self._send = send
         self._cause = cause
         self._style = style
+        self._scale = scale
         self._numbering = threading.Lock()
         self._last = 0
         self._unanswered: set[int] = set()
@@ -79,7 +82,7 @@ class Session:
 
     @classmethod
     async def open_within(
-        cls, send: SendWithin, timeout_s: float, cause: Callable[[], str], style: Style = AWAITED
+        cls, send: SendWithin, timeout_s: float, cause: Callable[[], str], style: Style = AWAITED, scale: float = 1
     ) -> Session:
         """Open a session like `open`, with a `send` function that keeps its own time limit.
 
@@ -88,13 +91,14 @@ class Session:
             timeout_s: How long to keep retrying.
             cause: A function that returns why no answer may come, for error messages.
             style: How the session waits; by default with asyncio.
+            scale: The factor for the time limit of each attempt.
 
         Returns:
             The open session.
         """
-        outcome, _ = await until_answered(send, OPEN, timeout_s, cause, style)
+        outcome, _ = await until_answered(send, OPEN, timeout_s, cause, style, scale)
         assert isinstance(outcome.result, int), f"the state machine is not an ExactlyOnce: {outcome.result!r}"
-        return cls(outcome.result, send, cause, style)
+        return cls(outcome.result, send, cause, style, scale)
 
     async def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
         """Apply a command exactly once, retrying while there is no leader or no answer.
@@ -119,7 +123,9 @@ class Session:
             floor = min(self._unanswered)
         try:
             request = write_data(self.id, serial, floor, data)
-            outcome, may_be_repeated = await until_answered(self._send, request, timeout_s, self._cause, self._style)
+            outcome, may_be_repeated = await until_answered(
+                self._send, request, timeout_s, self._cause, self._style, self._scale
+            )
         finally:
             with self._numbering:
                 self._unanswered.discard(serial)
@@ -135,7 +141,12 @@ class Session:
 
 
 async def until_answered(
-    send: Callable[[bytes, float], Awaitable[T]], data: bytes, timeout_s: float, cause: Callable[[], str], style: Style
+    send: Callable[[bytes, float], Awaitable[T]],
+    data: bytes,
+    timeout_s: float,
+    cause: Callable[[], str],
+    style: Style,
+    scale: float = 1,
 ) -> tuple[T, bool]:
     """Retry `send` until it is answered. Return the answer, and whether an earlier attempt may have
     been applied.
@@ -145,7 +156,7 @@ async def until_answered(
     """
     now = style.now
     deadline = now() + timeout_s
-    attempt_s = ATTEMPT_S
+    attempt_s = ATTEMPT_S * scale
     unknown: OutcomeUnknown | None = None
     while True:
         trouble: RaftError

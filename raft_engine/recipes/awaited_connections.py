@@ -7,6 +7,7 @@ import contextlib
 import io
 import math
 import os
+import socket
 import ssl
 import weakref
 from collections.abc import AsyncGenerator, Mapping
@@ -14,7 +15,9 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
 
+from raft_engine.common.threads import in_daemon_thread
 from raft_engine.recipes import connections
 from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYTES, NoResponseError, NotSentError, Response
 
@@ -47,8 +50,10 @@ class AwaitedPool:
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, UnicodeError) as error:
             raise NotSentError(str(error.__cause__ or error) or "timed out") from error
         except OSError as error:
+            self.drop_idle()
             raise NoResponseError(str(error) or "timed out") from error
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
+            self.drop_idle()
             name = type(error).__name__
         finally:
             for transport in taken:
@@ -56,6 +61,12 @@ class AwaitedPool:
                     with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
                         transport.abort()
         raise NoResponseError(name)  # with no cause, because the `repr` of such an error may show the token
+
+    def drop_idle(self) -> None:
+        """Make the next requests use new connections."""
+        for session, _ in self._sessions.copy().values():
+            if isinstance(connector := session.connector, _Connector):
+                connector.generation += 1
 
     async def _session(self) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
@@ -87,26 +98,52 @@ def _close(sessions: _Sessions, pid: int) -> None:
                 loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [closing].clear)
 
 
+class _Resolver(AbstractResolver):
+    """The system's resolver. aiohttp would run it in the loop's default executor, which the application may fill."""
+
+    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[ResolveResult]:
+        try:
+            return await in_daemon_thread(lambda: _addresses(host, port, family), "raft-resolve")
+        except RuntimeError as error:  # no thread can be started now
+            raise OSError(str(error)) from error
+
+    async def close(self) -> None:
+        """Do nothing, because each thread ends by itself."""
+
+
+def _addresses(host: str, port: int, wanted: socket.AddressFamily) -> list[ResolveResult]:
+    found = []
+    flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
+    for family, _, proto, _, address in socket.getaddrinfo(host, port, wanted, socket.SOCK_STREAM):
+        scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""  # of a link-local IPv6 address
+        found.append(
+            ResolveResult(hostname=host, host=f"{address[0]}{scope}", port=port, family=family, proto=proto, flags=flags)
+        )
+    return found
+
+
 class _Connector(aiohttp.TCPConnector):
     """Skips the kept connections that a server has closed while the event loop was busy or not running."""
 
     def __init__(self, tls: ssl.SSLContext) -> None:
-        resolver = aiohttp.ThreadedResolver()  # the system's resolver, even if aiodns is installed
-        super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=resolver, use_dns_cache=False)
-        self._used: weakref.WeakSet[object] = weakref.WeakSet()
-        """A new connection is not checked, because it may have input from the TLS handshake."""
+        super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=_Resolver(), use_dns_cache=False)
+        self.generation = 0
+        """Connections of earlier generations are not used again."""
+        self._used: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
+        """The generation of each connection. A new one is not checked, because it may have input from the TLS handshake."""
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
         while True:
             connection = await super().connect(*args, **kwargs)
             if (transport := connection.transport) is not None:
                 _TAKEN.get().append(transport)
-            if connection.protocol not in self._used:
-                self._used.add(connection.protocol)
+            if (generation := self._used.get(connection.protocol)) is None:
+                self._used[connection.protocol] = self.generation
                 return connection
-            socket = None if transport is None else transport.get_extra_info("socket")
-            if socket is not None and socket.fileno() >= 0 and not connections.is_readable(socket.fileno()):
-                return connection
+            if transport is not None and generation == self.generation:
+                kept = transport.get_extra_info("socket")
+                if kept is not None and kept.fileno() >= 0 and not connections.is_readable(kept.fileno()):
+                    return connection
             connection.close()
 
     def __del__(self, _warnings: object = None) -> None:

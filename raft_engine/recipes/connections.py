@@ -1,6 +1,9 @@
 """The HTTP connections of a blocking client, and the results of a request in either style.
 
 A pool sends each request once, to the given URL. It uses no proxy, redirect, cookie or `.netrc`.
+
+A firewall or a load balancer may forget all idle connections without closing them. So after a request
+without a response, a pool drops its idle connections to every URL, and the retry gets a new one.
 """
 
 from __future__ import annotations
@@ -90,6 +93,8 @@ class BlockingPool:
         except BaseException as error:
             connection.close()
             if isinstance(error, OSError | http.client.HTTPException | zlib.error | UnicodeError):
+                if failure is NoResponseError:
+                    self.drop_idle()
                 raise failure(str(error) or type(error).__name__) from error
             raise
         if connection.sock is not None and len(self._idle[url]) < IDLE_MAX:
@@ -98,6 +103,13 @@ class BlockingPool:
         else:
             connection.close()
         return response
+
+    def drop_idle(self) -> None:
+        """Make the next requests use new connections."""
+        for connections in self._idle.copy().values():
+            with contextlib.suppress(IndexError):  # other threads take connections too
+                while True:
+                    connections.pop().close()
 
     def _kept(self, url: str) -> _Connection | None:
         while True:

@@ -61,6 +61,8 @@ BATCHED_BYTES_MAX: Final = 8 * 1024
 """A larger call gets a request of its own, so that a full batch stays below the 1 MiB that nginx allows."""
 ALONE_S: Final = 10.0
 """After a member or its proxy has refused a batch, calls to that member are not batched for this long."""
+BALANCED_REQUESTS: Final = 12
+"""A single URL may be a load balancer. This many requests are likely to reach every member behind it."""
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -211,7 +213,9 @@ class Endpoints:
     last. One object serves one process.
     """
 
-    def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
+    def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float = 1) -> None:
+        """Prepare the requests. Until a request fails, `REPLY_S` is multiplied by `scale`."""
+        self._scale = scale
         self.last_failure = ""
         """Which member last failed to give a result, and how, without any claim about the outcome."""
         self._urls = urls
@@ -234,11 +238,15 @@ class Endpoints:
 
     def __len__(self) -> int:
         """Return how many requests reach every member, with `move_on` between them."""
+        if len(self._urls) == 1:
+            return BALANCED_REQUESTS
         return len(self._urls) + (self._leader.url is not None)
 
     def move_on(self) -> None:
         """Send the next request to another member."""
         self._at, self._leader.url = (self._at + 1) % len(self._urls), None
+        if len(self._urls) == 1 and (link := self._link) is not None:
+            link.pool.drop_idle()  # a load balancer may choose a member once for each connection
 
     def try_exact(self) -> None:
         """Send the next call in the exact form, even to a member that has just refused that form."""
@@ -339,7 +347,8 @@ class Endpoints:
         loop = None if self._style is BLOCKING else asyncio.get_running_loop()
 
         async def request(target: str, content: object) -> Response:
-            reply_s, connect_s = limit_s + watch_s + REPLY_S, min(limit_s + REPLY_S, CONNECT_S)
+            silent_s = limit_s + (REPLY_S if self.last_failure else REPLY_S * self._scale)
+            reply_s, connect_s = silent_s + watch_s, min(silent_s, CONNECT_S)
             target += f"?wait={int(limit_s * 1000)}ms"
             return await link.pool.request(
                 url, target, self._headers(link), msgspec.json.encode(content), connect_s, reply_s

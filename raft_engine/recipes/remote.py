@@ -50,6 +50,10 @@ PATIENCE: Final = 0.9
 """The part of its time limit for which a query stays with the member that runs it. Another member
 gets the rest, because the query may be stuck on one member only.
 """
+SHORT_TIMEOUT_S: Final = 3.0
+"""Below this `timeout_s`, attempts shrink in proportion, so that a silent member or a dead connection
+costs a call at most half of its time.
+"""
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 """The command that the session is sending for this task or thread. An attempt may need the
 command's plain form.
@@ -59,8 +63,8 @@ command's plain form.
 class _Process:
     """The objects that a client must not share with a forked child."""
 
-    def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
-        self.endpoints = Endpoints(urls, access, style)
+    def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float) -> None:
+        self.endpoints = Endpoints(urls, access, style, scale)
         self.writer = SessionWriter(style, lambda: self.endpoints.last_failure)
         self.gates: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
 
@@ -71,7 +75,8 @@ class RemoteClient:
     def __init__(self, urls: Sequence[str], access: Access, style: Style, timeout_s: float) -> None:
         self.style = style
         self._timeout_s = timeout_s
-        self._process = PerProcess(lambda: _Process(urls, access, style))
+        self._scale = scale = min(1.0, timeout_s / SHORT_TIMEOUT_S)
+        self._process = PerProcess(lambda: _Process(urls, access, style, scale))
 
     def call(self, request: Request) -> Any:
         return self.style.run(self._call(_checked(request)))
@@ -124,7 +129,7 @@ class RemoteClient:
         return gates[loop]
 
     async def _open_session(self, timeout_s: float) -> Session:
-        return await Session.open_within(self._send, timeout_s, lambda: "", self.style)
+        return await Session.open_within(self._send, timeout_s, lambda: "", self.style, self._scale)
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt to send a session's write. Members do not report the log id of the write."""
@@ -163,7 +168,7 @@ class RemoteClient:
             return await post(to_leader=request.method.is_built_in)
 
         try:
-            reply, _ = await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style)
+            reply, _ = await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style, self._scale)
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error

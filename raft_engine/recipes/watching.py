@@ -16,19 +16,22 @@ from concurrent.futures import Future
 from typing import Any, Final, Generic, Self, cast, overload
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
+from raft_engine.errors import ForwardToLeader, NotAdmitted, Overloaded
 from raft_engine.recipes.calls import Query
-from raft_engine.recipes.codec import WATCHED, Request
+from raft_engine.recipes.codec import EXACT_MARK, WATCHED, Request
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.member import decoding
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.recipes.shared import Shared, SharedCounter, SharedDict, SharedSet
 from raft_engine.recipes.styles import P, R
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
-from raft_engine.recipes.waiting import Watcher
+from raft_engine.recipes.waiting import RETRY_S, Watcher
 from raft_engine.types.reply import Reply, fingerprint
 
 POLL_S: Final = 5.0
 """The longest time between two confirmations by a quorum that the value is current."""
+OUTAGE_S: Final = 10.0
+"""A poll is repeated for at least this long, so that a watch outlasts an election whatever its client's `timeout_s`."""
 
 
 @overload
@@ -134,7 +137,7 @@ class Changes(Generic[R]):
             raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
         try:
             self._signal = self._client.style.signal()
-            while not self._is_closed and (reply := await self._reply(self._signal)) is not None:
+            while not self._is_closed and (reply := await self._retried_reply(self._signal)) is not None:
                 if (found := fingerprint(reply.value)) != self._fingerprint:
                     decode = functools.partial(self._decode, reply)
                     value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
@@ -145,6 +148,19 @@ class Changes(Generic[R]):
             raise StopAsyncIteration
         finally:
             self._signal = None
+
+    async def _retried_reply(self, signal: Signal) -> Reply | None:
+        style = self._client.style
+        until = style.now() + OUTAGE_S
+        while not self._is_closed:
+            try:
+                return await self._reply(signal)
+            except (ForwardToLeader, Overloaded) as error:
+                # A request with the default time limit may give up just before `until`.
+                if isinstance(error, NotAdmitted) or style.now() + RETRY_S >= until:
+                    raise
+            await style.sleep(RETRY_S)
+        return None
 
     async def _reply(self, signal: Signal) -> Reply | None:
         """Return the reply to one request, or None after `close`.
@@ -174,21 +190,28 @@ class Changes(Generic[R]):
     def _decode(self, reply: Reply) -> tuple[R, Hashable]:
         value = self._request.finish(reply)
         try:
-            return value, _content_of(value)
+            return value, _content_of(value, has_order=reply.value.startswith(EXACT_MARK))
         except RecursionError:  # the value contains itself, or is very deep
             return value, reply.value
 
 
-def _content_of(value: Any) -> Hashable:
+def _content_of(value: Any, *, has_order: bool) -> Hashable:
     """Return an immutable copy of a value's data, by which a change is told from a repeat.
 
     Encodings of one value differ between members. `==` fails for NaN and for objects without
     `__eq__`, and an application's `__eq__` may ignore the field that has changed.
+
+    Args:
+        has_order: Whether the order of a dict counts. With plain calls, it may differ between members.
     """
     cls: type = type(value)
     if cls in SCALARS:
         return rank(value)
+    content = functools.partial(_content_of, has_order=has_order)
     if cls is dict:
-        return frozenset(map(_content_of, value.items()))
+        items = map(content, value.items())
+        return (cls, *items) if has_order else frozenset(items)
     kind = kind_of(cls)
-    return repr(value) if kind is None else (cls, _content_of(fields_of(value)), *map(_content_of, kind.parts(value)))
+    if kind is None:
+        return repr(value)
+    return cls, frozenset(map(content, fields_of(value).items())), *map(content, kind.parts(value))

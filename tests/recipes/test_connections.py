@@ -319,3 +319,24 @@ async def test_a_program_ends_in_silence(member, program):
     words = [sys.executable, *flags, "-c", head + program]
     ended = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, timeout=300, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("failure", [b"hang", b"close"])
+def test_one_dead_connection_ends_the_use_of_all_idle_ones(server, post, failure):
+    with serving() as other:
+        post(server.url)
+        post(other.url)
+        with pytest.raises(NoResponseError):
+            post(server.url, failure, 0.05)
+        post(other.url)
+        post(other.url)
+        old, new, kept = other.seen
+        assert old is not new is kept
+
+
+@pytest.mark.parametrize("padding", [0, 2_000_000])
+async def test_a_request_needs_no_thread_of_the_application(server, padding):
+    await asyncio.get_running_loop().shutdown_default_executor()
+    pool, url = pool_class(AWAITED)(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)), f"http://localhost:{server.server_port}"
+    body = b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (padding, bytes(padding))
+    assert bytes(padding) == (await pool.request(url, "/call", {}, body, DEADLINE_S, DEADLINE_S)).content

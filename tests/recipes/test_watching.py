@@ -24,6 +24,7 @@ from raft_engine.recipes.endpoints import Endpoints
 from raft_engine.service import query_watch
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory
+from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 from tests.core.builder import at
 from tests.polling import DEADLINE_S, until
@@ -136,7 +137,12 @@ async def test_mistakes_are_reported_at_once():
 
 @pytest.mark.parametrize("part", [math.nan, {1, "a"}, Box([math.nan]), 10**5000], ids=lambda part: type(part).__name__)
 def test_another_encoding_of_the_same_value_is_no_change(part):
-    assert 1 == len([*scripted({"a": part, "b": [[]] * 2}, {"b": [[], []], "a": part})])
+    assert 1 == len([*scripted({"a": part, "b": [[]] * 2}, {"a": part, "b": [[], []]})])
+
+
+def test_a_new_order_of_a_dict_is_a_change():
+    first, second = {"a": 1, "b": 2}, {"b": 2, "a": 1}
+    assert 4 == len([*scripted(first, second, Box([first]), Box([second]))])
 
 
 def test_changes_that_equality_hides_are_yielded():
@@ -147,7 +153,7 @@ def test_changes_that_equality_hides_are_yielded():
 
 
 def test_the_caller_may_change_a_value():
-    changes = scripted({"a": 1, "b": 2}, {"b": 2, "a": 1}, {})
+    changes = scripted({"a": [[]] * 2}, {"a": [[], []]}, {})
     next(changes).clear()
     assert [{}] == [*changes]
 
@@ -161,7 +167,9 @@ def test_another_thread_ends_a_watch_whose_request_hangs():
     has_ended.set()
 
 
-async def test_the_example_of_the_guide():
+@slow
+async def test_the_example_of_the_guide_survives_an_outage(monkeypatch):
+    monkeypatch.setattr(watching, "OUTAGE_S", 0)
     guide = (Path(__file__).parents[2] / "docs/recipes.md").read_text()
     code = re.search(r"## Watch for changes\s+```python\n(.*?)```", guide, re.DOTALL)[1]
     shared, printed = in_memory(AsyncShared), []
@@ -169,6 +177,13 @@ async def test_the_example_of_the_guide():
     exec("async def example():\n " + code.replace("\n", "\n "), names)
     example = asyncio.ensure_future(names["example"]())
     await until(lambda: printed)
+
+    def fail(*_):
+        del shared.raft_client.watch
+        raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, "no leader"))
+
+    shared.raft_client.watch = fail
+    await until(lambda: shared.raft_client.watch is not fail)
     await shared.dict("settings").set("mode", "off")
     await example
     assert [None, "off"] == printed
@@ -372,6 +387,7 @@ async def test_a_blocking_watch_outlives_each_member(started):
 @slow
 async def test_a_member_without_a_quorum_is_not_silent(started, monkeypatch):
     monkeypatch.setattr(watching, "POLL_S", 0.2)
+    monkeypatch.setattr(watching, "OUTAGE_S", 0)
     services = await started(2, Shop)
     shop = client_of(services, 1)
     changes = watch(shop.stock, "apples")
