@@ -27,7 +27,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     raft = await open_raft(data / str(node), node_id=node, members=members, state_machine=shared, wait_s=0)
     app.mount("/raft", raft.management_app)
     yield
-    await raft.shutdown()
+    await raft.shutdown()  # uvicorn gets here after SIGTERM
 
 
 app = FastAPI(lifespan=lifespan)

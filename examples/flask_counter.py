@@ -5,12 +5,17 @@ curl -X POST localhost:8002/
 """
 
 import os
+import signal
+import sys
 from pathlib import Path
 
 from flask import Flask
 
 from raft_engine import Shared
 from raft_engine.sync import open_raft
+
+if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:  # a server such as gunicorn has its own handler
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # an ordinary exit stops the node cleanly
 
 node = int(os.environ["NODE"])
 data = Path(os.environ.get("DATA", "data"))

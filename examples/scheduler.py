@@ -5,6 +5,8 @@ gets the token, and refuses lower ones.
 """
 
 import asyncio
+import contextlib
+import signal
 import sys
 import time
 
@@ -33,8 +35,11 @@ async def main(node: int, directory: str = "data", members: dict[int, str] = MEM
                     await job(token)
             await asyncio.sleep(0.1)
 
+    work = asyncio.ensure_future(while_leading(raft, run_jobs))
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, work.cancel)
     try:
-        await while_leading(raft, run_jobs)
+        with contextlib.suppress(asyncio.CancelledError):
+            await work
     finally:
         await raft.shutdown()
 

@@ -8,6 +8,7 @@ python workers.py report
 """
 
 import os
+import signal
 import sys
 
 from flask import Flask
@@ -42,4 +43,5 @@ def report() -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # an ordinary exit releases the lock
     {"ship": ship, "report": report}[sys.argv[1]]()

@@ -5,7 +5,8 @@
         raft.read(lambda counter: counter.value)
 
 The engine runs in its own thread. The methods block, and may be called in any thread. The engine is
-shut down when the program exits. Processes that are not members use `connect`.
+shut down when the program exits, which after SIGTERM needs a handler (docs/embedding.md). Processes
+that are not members use `connect`.
 """
 
 from __future__ import annotations

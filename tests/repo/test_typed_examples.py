@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^ *```py(?:thon)?\b[^\n]*\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 CONTEXT = """
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from raft_engine import *
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.sync import SyncRaft
@@ -29,6 +29,8 @@ endpoints: list[str]
 shared: AsyncShared
 raft: ServiceRaft
 sync_raft: SyncRaft
+serve: Callable[[ServiceRaft], Coroutine[None, None, None]]
+sync_serve: Callable[[SyncRaft], None]
 MyLog: Callable[..., LogStorage]
 do_the_job: Callable[[int], None]
 write_report: Callable[[int], Awaitable[None]]
@@ -48,7 +50,7 @@ so that mypy uses its cache.
 
 def as_module(example: str, line: int) -> str:
     """Return an example with the line numbers of its page, and with an import of the names that it lacks."""
-    aliases = {} if "await" in example else {"raft": "sync_raft as raft"}
+    aliases = {} if "await" in example else {"raft": "sync_raft as raft", "serve": "sync_serve as serve"}
     lacking = [aliases.get(name, name) for name in sorted(undefined_in(example))]
     head = f"from context import {', '.join(lacking)}" if lacking else ""
     return head + "\n" * line + example

@@ -89,11 +89,15 @@ def test_raftctl_brings_back_a_replica_of_the_fastapi_service_that_lost_its_disk
 def test_any_flask_server_counts_on(start, tmp_path):
     ports = free_ports(6)
     raft_ports, http_ports = ",".join(map(str, ports[:3])), ports[3:]
+    servers = []
     for node, port in enumerate(http_ports, start=1):
         words = ["-m", "flask", "--app", "flask_counter", "run", "--port", str(port)]
-        start(words, NODE=str(node), PORTS=raft_ports, DATA=str(tmp_path))
+        servers.append(start(words, NODE=str(node), PORTS=raft_ports, DATA=str(tmp_path)))
     assert ["1\n", "2\n", "3\n"] == [answer("POST", f"http://127.0.0.1:{port}/").text for port in http_ports]
     assert "3\n" == answer("GET", f"http://127.0.0.1:{http_ports[0]}/").text
+    servers[0].terminate()
+    assert 0 == servers[0].wait(120)
+    assert [*tmp_path.glob("1/snapshots/*")]
 
 
 def test_workers_a_consumer_and_a_cron_job_use_a_served_class(start, tmp_path):
