@@ -21,9 +21,10 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raft_engine.common.hosts import host_named, is_domain
+from raft_engine.common.node_toml import parse_node_toml
 from raft_engine.common.paths import expand
 from raft_engine.common.quantities import unquoted
-from raft_engine.common.text import UnreadableTextError, parse_toml, read_text
+from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import default_domain, with_https
 from raft_engine.config import Config, config_from_mapping, nearest
 from raft_engine.errors import ConfigError
@@ -97,7 +98,7 @@ def load_node_config(path: Path) -> NodeConfig:
             dangerous.
     """
     try:
-        document = parse_toml(read_text(path), str(path))
+        document = parse_node_toml(read_text(path), str(path))
         is_exposed = bool(path.stat().st_mode & stat.S_IWOTH)
     except FileNotFoundError as error:
         raise ConfigError(f"{path} does not exist") from error

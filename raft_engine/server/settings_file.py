@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-import tomli
 
 from raft_engine.common.deployment import command_line
+from raft_engine.common.node_toml import parse_node_toml
+from raft_engine.common.text import read_text
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import NodeConfig, TokensSettingError, load_node_config
 from raft_engine.server.file_watch import FileWatch
@@ -121,7 +122,7 @@ def _without_token(path: Path, error: str) -> str:
     alarms.
     """
     try:
-        written = tomli.loads(path.read_text("utf-8"))["security"]["tokens"]
+        written = parse_node_toml(read_text(path))["security"]["tokens"]
         is_file = any((folder / Path(written).expanduser()).is_file() for folder in (path.parent, path.resolve().parent))
     except (KeyError, OSError, ValueError, TypeError, RuntimeError):
         is_file = False

@@ -11,7 +11,8 @@ from typing import Any, Final, NamedTuple
 import tomlkit
 
 from raft_engine.common.installer.settings import TUNING, parse_settings, with_settings
-from raft_engine.common.text import parse_toml, read_text
+from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
+from raft_engine.common.text import read_text
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
 from raftctl.errors import CtlError, usage
@@ -105,7 +106,7 @@ def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> 
 def machine_in(folder: Path) -> Machine | None:
     """Return the machine that a directory's node.toml describes; None if that cannot be read."""
     try:
-        settings = parse_toml(read_text(folder / SETTINGS_FILE), SETTINGS_FILE)
+        settings = parse_node_toml(read_text(folder / SETTINGS_FILE))
         addresses = settings["listen"] | settings.get("advertise", {})
         machine = parse_machine(f"{settings['node_id']}={addresses['management'].removeprefix('https://')}")
         return machine._replace(raft_port=int(addresses["raft"].rpartition(":")[2]))
@@ -115,8 +116,8 @@ def machine_in(folder: Path) -> Machine | None:
 
 def with_addresses(settings: str, machine: Machine) -> str:
     """Return the text of a node.toml with the addresses of `machine`. Comments and other settings stay."""
-    document: Any = tomlkit.parse(settings)
-    wanted = parse_toml(settings_of("", machine, advertises="advertise" in document), SETTINGS_FILE)
+    document: Any = tomlkit.parse(as_plain_toml(settings))
+    wanted = parse_node_toml(settings_of("", machine, advertises="advertise" in document))
     for table in ("listen", "advertise"):
         if table in wanted:
             document.setdefault(table, tomlkit.table()).update(wanted[table])
@@ -130,7 +131,7 @@ def with_tuning(settings: str, others: Iterable[Path]) -> str:
     values = parse_settings(settings)
     for path in sorted((place / SETTINGS_FILE for place in others if machine_in(place)), key=os.path.getmtime):
         values |= {name: value for name, value in parse_settings(read_text(path)).items() if name.startswith(TUNING)}
-    return with_settings(settings, values)
+    return marked_as_inherited(with_settings(settings, values))
 
 
 def _is_address(host: str) -> bool:

@@ -17,7 +17,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from raft_engine.common.installer import MODULES
 from raft_engine.common.installer.clients import unknown_to
 from raft_engine.common.installer.settings import merged, parse_settings, with_settings
 from raft_engine.node_config import load_node_config
@@ -254,7 +253,7 @@ def test_a_killed_installation_is_finished_with_the_data_of_the_foreground_node(
 def test_the_installer_needs_only_the_standard_library(tmp_path):
     from raftctl.runbook.apply import delivery
 
-    request = [{name: delivery._source(name) for name in MODULES}, {"cluster": "orders", "node": 1, "dry_run": True}]
+    request = [delivery._sources(), {"cluster": "orders", "node": 1, "dry_run": True}]
     (tmp_path / "etc").mkdir()
     words, variables = [sys.executable, "-IS", "-c", delivery._LOAD], {"RAFT_INSTALL_ROOT": str(tmp_path)}
     assert "systemd" in subprocess.check_output(words, input=json.dumps(request), env=variables, text=True)

@@ -2,12 +2,12 @@
 
 `raft-engine install` calls it directly. `raftctl cluster apply` sends its source over ssh, so that the same code
 also examines an empty machine, and brings credentials to a machine with an earlier release. These modules
-therefore import only the standard library and each other, in the form `from MODULE import NAME`.
+therefore import only the standard library, each other, and the node's parser tomli, which is sent with them.
 """
 
 from typing import Final
 
-_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines")
+_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines", "text", "node_toml")
 _OWN: Final = (
     "differences",
     "machine",
@@ -27,4 +27,4 @@ _OWN: Final = (
     "install",
 )
 MODULES: Final = (*(f"raft_engine.common.{name}" for name in _SHARED), *(f"{__name__}.{name}" for name in _OWN))
-"""The modules to send. Each imports only those before it."""
+"""The modules to send."""

@@ -24,6 +24,7 @@ from raft_engine.common.installer.settings import (
     why_invalid,
 )
 from raft_engine.common.installer.software import Software, borrow_packages, current_environment
+from raft_engine.common.node_toml import as_plain_toml
 
 
 def plan_settings(
@@ -92,7 +93,7 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
             raise InstallError(why)
         report.problems.append(why)
     if not present:
-        changes.put(SETTINGS_FILE, request.files["node.toml"])
+        changes.put(SETTINGS_FILE, as_plain_toml(request.files["node.toml"]))
         return written
 
     if report.problems or not (request.switches or service.is_to_start(request)):

@@ -13,6 +13,7 @@ from typing import Any, Final
 from raft_engine.common.durable import keep_attributes, sync, sync_directory
 from raft_engine.common.installer.differences import Difference
 from raft_engine.common.service_layout import SERVICE_CONFIG, SERVICE_USER
+from raft_engine.common.text import UnreadableTextError, decode
 
 ROOT: Final = Path(os.environ.get("RAFT_INSTALL_ROOT", "/"))
 """The variable lets tests use a directory as a machine."""
@@ -141,8 +142,12 @@ class Changes:
 
 
 def text_of(path: Path) -> str:
-    """Return the text of a file, or "" if there is no such file."""
-    return path.read_bytes().decode("utf-8-sig", "replace") if path.exists() else ""
+    """Return the text of a file as the node reads it, or "" if there is no such file."""
+    data = path.read_bytes() if path.exists() else b""
+    try:
+        return decode(data, str(path))
+    except UnreadableTextError:
+        return data.decode("utf-8-sig", "replace")
 
 
 def write(path: Path, text: str) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import tempfile
-import tomllib
 from collections.abc import Mapping
 from functools import reduce
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Any, Final
 
 from raft_engine.common.installer.differences import of_setting
 from raft_engine.common.installer.machine import ETC, ROOT, Changes, InstallError, run, text_of
+from raft_engine.common.node_toml import as_plain_toml, parse_node_toml
 
 Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""
@@ -28,7 +28,7 @@ def parse_settings(text: str) -> Settings:
     Raises:
         ValueError: The text is not TOML.
     """
-    return _flat(tomllib.loads(text), "")
+    return _flat(parse_node_toml(text), "")
 
 
 def present_settings() -> Settings:
@@ -77,7 +77,7 @@ def with_settings(text: str, settings: Settings) -> str:
     """Return a node.toml with other settings and the same comments."""
     import tomlkit  # on a machine, it comes from the node's environment: see `borrow_packages`
 
-    document: Any = tomlkit.parse(text)
+    document: Any = tomlkit.parse(as_plain_toml(text))
     for name in differing(parse_settings(text), settings):
         *sections, key = name.split(".")
         table = reduce(lambda outer, section: outer.setdefault(section, tomlkit.table()), sections, document)

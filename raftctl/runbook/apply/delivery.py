@@ -15,10 +15,11 @@ import msgspec
 from raft_engine.common.installer import MODULES
 from raft_engine.common.installer.differences import version_order
 from raft_engine.common.installer.machine import Report, Request
+from raft_engine.common.node_toml import parse_node_toml
 from raftctl.actions.inventory import Inventory
 from raftctl.client.parallel import ParallelCalls
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.reading import parse_toml, read_bytes, read_text
+from raftctl.config.reading import as_config_error, read_bytes, read_text
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_folder import SETTINGS_FILE, machine_in
 from raftctl.credentials.machine_notes import without_notes
@@ -38,12 +39,19 @@ done
 echo '"the machine has no Python 3.11 or later; install it together with its module venv"'
 """
 _LOAD: Final = """
-import json, sys, types
+import importlib.util, json, sys
 sources, request = json.load(sys.stdin.buffer)
-for name, source in sources.items():
-    module = sys.modules[name] = types.ModuleType(name)
-    exec(compile(source, name, "exec"), vars(module))
-print(module.answer(request))
+class Sent:
+    def find_spec(self, name, *_):
+        if name in sources:
+            return importlib.util.spec_from_loader(name, self, is_package=any(one.startswith(name + ".") for one in sources))
+    def create_module(self, spec):
+        return None
+    def exec_module(self, module):
+        exec(compile(sources[module.__name__], module.__name__, "exec"), vars(module))
+sys.meta_path.insert(0, Sent())
+from raft_engine.common.installer.install import answer
+print(answer(request))
 """
 
 
@@ -101,7 +109,8 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
         raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
     files[folder.tokens_file.name] = without_notes(files[folder.tokens_file.name])
     if place is not None:
-        parse_toml(files[SETTINGS_FILE], str(paths[-1]))  # its error names the line
+        with as_config_error():
+            parse_node_toml(files[SETTINGS_FILE], str(paths[-1]))  # its error names the line
         if (machine := machine_in(place)) is None or machine.node_id != node:
             raise CtlError("config", f"{paths[-1]} does not have the id and addresses of node {node}", hint="correct it")
     return files
@@ -115,7 +124,7 @@ def deliver(
     limit_s: float = LIMIT_S,
 ) -> tuple[dict[int, Report], dict[int, CtlError]]:
     """Run the installer on several machines at once. Return the reports, and the errors of the other machines."""
-    sources = {name: _source(name) for name in MODULES}
+    sources = _sources()
     inputs = {node: msgspec.json.encode([sources, request]) for node, request in requests.items()}
     decoder = msgspec.json.Decoder(Report | str)
 
@@ -141,6 +150,14 @@ def deliver(
             answers[came[0]] = came[1]
     reports = {node: one for node in requests if isinstance(one := answers[node], Report)}
     return reports, {node: one for node in requests if isinstance(one := answers[node], CtlError)}
+
+
+def _sources() -> dict[str, str]:
+    """Return the installer's modules by name, with tomli: the tomllib of a machine accepts less than the node does."""
+    packages = dict.fromkeys(("raft_engine", "raft_engine.common", "raft_engine.common.installer"), "")
+    files = [file.name for file in importlib.resources.files("tomli").iterdir()]
+    parser = [f"tomli.{name.removesuffix('.py')}" for name in files if name.endswith(".py")]
+    return packages | {name.removesuffix(".__init__"): _source(name) for name in (*parser, *MODULES)}
 
 
 def _source(module: str) -> str:
