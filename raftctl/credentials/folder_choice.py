@@ -13,10 +13,12 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
+from raftctl.config.file import read_config
 from raftctl.config.known_clusters import last_reached
 from raftctl.config.paths import config_path, path_of
-from raftctl.config.settings import Engine, Settings
+from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.config.warning import warn
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.credentials.renewal import FOLDER, folder_beside
@@ -34,25 +36,52 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
             meant for a new cluster, so it uses the current context's directory only with `--confirm`.
 
     Raises:
-        CtlError: `other_cluster` if a cluster is named and the directory belongs to another one. Without
-            `--dir`, also if nothing shows to which cluster the directory belongs.
+        CtlError: `other_cluster` if a cluster is named and something shows that the directory belongs to another one.
     """
     flags, own = settings.flags, folder_beside(_authority(settings))
     is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
     if directory is None and own is not None and own.resolve() != path.resolve():
         if is_named or (not path.exists() and (flags.confirm or not may_be_absent)):
+            if path.exists() and not (flags.context or flags.endpoint):
+                warn(f"this command uses {own} instead of ./{path}, because RAFTCTL_CONTEXT is set")
             path = own
         elif path.exists():
             warn(f"this command uses ./{path}, but the current cluster has its certificates in {own}")
     folder = CertificateFolder(path, dry_run=flags.dry_run)
     if is_named and (folder.files() or folder.tokens_file.exists()):
-        belongs = _belongs(folder, settings)
-        if belongs is False or (belongs is None and directory is None):
-            named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
-            message = f"{path} {'does not' if belongs is False else 'is not known to'} belong to the cluster of {named}"
-            raise CtlError("other_cluster", message, unchanged=True, hint="pass that cluster's directory with --dir")
+        _check_belongs(folder, settings, is_typed=directory is not None)
     return folder
+
+
+def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
+    """Refuse another cluster's directory. Lack of evidence only warns, because a script may add its context last."""
+    belongs = _belongs(folder, settings)
+    if belongs or (belongs is None and is_typed):
+        return
+    named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
+    hint = "pass that cluster's directory with --dir"
+    if why := "it has another CA" if belongs is False else _sign_of_other_cluster(folder, settings):
+        message = f"{folder.path} does not belong to the cluster of {named}: {why}"
+        raise CtlError("other_cluster", message, unchanged=True, hint=hint)
+    warn(f"this command uses {folder.path}, which is not known to belong to the cluster of {named}")
+
+
+def _sign_of_other_cluster(folder: CertificateFolder, settings: Settings) -> str:
+    """Return what shows that a directory is for another cluster although no CA can be compared, or ""."""
+    if folder.machines and reported_name(settings):
+        return f"its machines are for cluster {folder.domain}"
+    endpoints: set[object] = set()
+    with suppress(CtlError):
+        if settings.engine is Engine.ETCD:
+            return "that cluster runs etcd"
+        endpoints.update(map(host_and_port, settings.endpoints))
+    with suppress(CtlError):
+        for name in read_config().contexts:
+            other = Settings(Flags(context=name))
+            if _belongs(folder, other) and endpoints.isdisjoint(map(host_and_port, other.endpoints)):
+                return f"it belongs to context {name}"
+    return ""
 
 
 def cluster_of(folder: CertificateFolder, settings: Settings) -> str:

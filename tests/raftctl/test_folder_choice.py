@@ -123,3 +123,16 @@ def test_the_ca_of_etcd_is_left_alone(raftctl, changed, tmp_path):
     add_context(raftctl, "kube", 'engine = "etcd"', f'cacert = "{tmp_path}/orders/certs/ca.crt"')
     assert raftctl("-c kube cert ca --renew", code=None).code
     assert changed() == []
+
+
+def test_a_script_may_name_its_context_before_it_adds_it(raftctl, changed, monkeypatch):
+    monkeypatch.chdir("..")
+    monkeypatch.setenv("RAFTCTL_CONTEXT", "prod")
+    raftctl("cert ca --domain third")
+    assert "warning" in raftctl("cert node 1=127.0.0.1").err
+    assert changed() == []
+
+
+def test_the_variable_does_not_pass_over_the_directory_here_silently(raftctl, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_CONTEXT", "orders")
+    assert "RAFTCTL_CONTEXT" in raftctl("token create admin ci").err
