@@ -65,8 +65,6 @@ class NodeControl(Protocol):
     node_id: NodeId
     version: str
     """The version of the program."""
-    application_version: str
-    """The version of the application's state machine, or "" for the key-value store."""
     member: Member
     """Forms the cluster, wipes and restores the node's data, and asks the other members."""
     security: Security
@@ -124,6 +122,10 @@ class NodeControl(Protocol):
     @property
     def alarms(self) -> tuple[Alarm, ...]:
         """The alarms of the node. The engine's alarms are in its metrics."""
+
+    @property
+    def application_version(self) -> str:
+        """The version of the application's state machine, or "" for the key-value store."""
 
     @property
     def program(self) -> str:

@@ -19,8 +19,6 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import inspect
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, Flag
 from types import UnionType
@@ -28,6 +26,7 @@ from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddic
 
 import msgspec
 
+from raft_engine.common.source_hash import hash_of_source
 from raft_engine.recipes.attributes import may_be_state
 from raft_engine.recipes.calls import Command, Method
 from raft_engine.recipes.uses import used_by_commands
@@ -108,6 +107,16 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return msgspec.structs.replace(self, held=None, unstorable=[], indirect=[]).id
 
     @functools.cached_property
+    def declarations_id(self) -> str:
+        """Like `interface_id`, but without `changes`, which 0.4.0 and 0.5.0 let depend on the version of Python."""
+        return msgspec.structs.replace(self, changes={}).interface_id
+
+    @functools.cached_property
+    def changed_attributes(self) -> set[str]:
+        """The attributes that some command is known to change."""
+        return {name for _, name in self.indirect}.union(*self.changes.values())
+
+    @functools.cached_property
     def all_attributes(self) -> set[str]:
         return {*self.attributes, *(self.held or ())}
 
@@ -168,12 +177,8 @@ def code_of(owner: type) -> str:
     they have no source text. A comment changes the hash too, so it may only inform people.
     """
     bases = [base for base in owner.__mro__ if not base.__module__.startswith("raft_engine.")]
-    modules = [base.__module__ for base in bases if any(isinstance(member, Command) for member in vars(base).values())]
-    try:
-        text = "".join(inspect.getsource(sys.modules[name]) for name in modules)
-    except (OSError, TypeError, KeyError):
-        return ""
-    return text and _id_of(text.encode())[:8]
+    with_commands = [base for base in bases if any(isinstance(member, Command) for member in vars(base).values())]
+    return hash_of_source(*with_commands, as_text=True).hex()[:8]
 
 
 def result_place(method: Method[..., Any]) -> str:
@@ -388,6 +393,16 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """
         announced = {node: self.by_id[name] for node, name in self.of_members.items() if node in members}
         return announced if self.expected is None else announced | {EXPECTED: self.expected}
+
+    def shared_id(self, own: Program, code: str) -> str:
+        """Return the id under which a node compares its state with the others.
+
+        A member of 0.5.0 may have computed another id from the same source. While there is such a
+        member, the others use its id.
+        """
+        same_code = [self.by_id[name] for node, name in self.of_members.items() if self.code.get(node) == code]
+        ids = {other.interface_id for other in same_code if other.declarations_id == own.declarations_id}
+        return min(ids - {own.interface_id}, default=own.interface_id)
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

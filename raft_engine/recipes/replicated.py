@@ -382,7 +382,8 @@ class Replicated(ServedMachine):
         return state_writing.content(self.raft_state, {} if parts is None else parts)
 
     def raft_program(self) -> str:
-        return self.raft_state.interface.id
+        state = self.raft_state
+        return state.programs.shared_id(state.interface, state.code)
 
     def _raft_version(self) -> str:
         return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")

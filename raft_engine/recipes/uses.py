@@ -1,4 +1,8 @@
-"""Finds the attributes that the commands of a class use, in their bytecode."""
+"""Finds the attributes that the commands of a class use, in their bytecode.
+
+The result is part of a class's id, so it must not depend on the version of Python.
+tests/recipes/test_uses.py has the statements that the compilers treat differently.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +11,19 @@ import contextlib
 import dis
 import functools
 import inspect
+import itertools
 import textwrap
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raft_engine.recipes.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
+
+_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
+_TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
+_PADDING: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN")
 
 
 class Uses(NamedTuple):
@@ -24,11 +34,14 @@ class Uses(NamedTuple):
         own_read: The attributes of `self` that are read.
         opened: The part of `own_read` whose values may be changed in place, because the code does
             more than test or search those values.
+        consulted: The part of `own_read` that may decide about other attributes or a result, because
+            a line reads the attribute without writing it. This is no part of an id.
     """
 
     own: set[str]
     own_read: set[str]
     opened: set[str]
+    consulted: set[str]
 
     def changed(self, types: Mapping[str, Any]) -> set[str]:
         """Return those of the annotated attributes that are assigned, or may be changed in place."""
@@ -43,8 +56,8 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     so it never keeps an attribute out of a snapshot.
 
     Args:
-        deep: Also search the functions that get `self` as an argument. Otherwise the result
-            must equal that of 0.4.0.
+        deep: Also search the functions that get `self` as an argument. A class's id leaves them
+            out, as in 0.4.0.
     """
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
@@ -53,7 +66,7 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
                 members.setdefault(name, []).append(member)
     todo = [name for name, found in members.items() if any(isinstance(member, Command) for member in found)]
     todo = [name for name in todo if only in (None, name)]
-    uses = Uses(set(), set(), set())
+    uses = Uses(set(), set(), set(), set())
     while todo:
         for member in members.pop(todo.pop(), ()):
             for function, own in _receivers(member) if deep else [(member, "self")]:
@@ -82,24 +95,71 @@ def _receivers(member: Any) -> list[tuple[Any, str]]:
 
 def _note_uses(steps: list[dis.Instruction], own: str, uses: Uses) -> Iterator[str]:
     """Add the attributes of one function to `uses`, and yield their names. `own` is its name for `self`."""
+    read, written = set(), set()
     for at, step in enumerate(steps):
-        if step.opname in ("STORE_ATTR", "DELETE_ATTR"):
-            if _loads(steps[at - 1], own):
-                uses.own.add(step.argval)
+        place = step.argval, step.positions and step.positions.lineno
+        if step.opname in _STORES and _loads(steps[at - 1], own):
+            uses.own.add(step.argval)
+            written.add(place)
+        elif step.opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], own):  # self.name += 1
+            uses.own.add(step.argval)
+        elif step.opname in _LOADS and _loads(steps[at - 1], own):
+            uses.own_read.add(step.argval)
+            if not _only_reads(steps, at + 1):
+                uses.opened.add(step.argval)
+            (written if _only_fills(steps, at + 1) else read).add(place)
+        if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR"):
             yield step.argval
-        elif step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"):
-            if steps[at - 1].opname == "COPY" and _loads(steps[at - 2], own):  # self.name += 1
-                uses.own.add(step.argval)
-            if _loads(steps[at - 1], own):
-                uses.own_read.add(step.argval)
-                uses.opened.update(() if _only_reads(steps[at + 1]) else (step.argval,))
-            yield step.argval
+    uses.consulted.update(name for name, _ in read - written)
 
 
-def _only_reads(step: dis.Instruction) -> bool:
-    """Return whether the instruction after the load of an attribute leaves its value unchanged."""
-    is_lookup = step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in ("get", "keys", "count", "index")
-    return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", "POP_JUMP", "TO_BOOL", "UNARY_NOT"))
+def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
+    """Return whether the instructions from `at` on leave the value that was just loaded unchanged."""
+    step = steps[at]
+    if step.opname == "JUMP_FORWARD":
+        return _only_reads(steps, _target(steps, at))
+    if (jump := _short_circuit(steps, at)) is not None:
+        return _is_dropped_after(steps, jump)
+    is_lookup = step.opname in _LOADS and step.argval in ("get", "keys", "count", "index")
+    return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", *_TESTS))
+
+
+def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
+    """Return the position of the jump, if an `and` or `or` that keeps its left value begins at `at`."""
+    if steps[at].opname.endswith("_OR_POP"):  # Python 3.11
+        return at
+    if (steps[at].opname, steps[at].arg) != ("COPY", 1):
+        return None
+    jump = at + 2 if steps[at + 1].opname == "TO_BOOL" else at + 1
+    return jump if steps[jump].opname in ("POP_JUMP_IF_TRUE", "POP_JUMP_IF_FALSE") else None
+
+
+def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
+    """Return whether the left value of an `and` or `or` is only tested, like `a` in `a and b or c`."""
+    target = _target(steps, jump)
+    following = _short_circuit(steps, target)
+    if following is None:
+        return steps[target].opname.startswith(("POP_TOP", *_TESTS))
+    is_same_operator = ("TRUE" in steps[jump].opname) == ("TRUE" in steps[following].opname)
+    return not is_same_operator or _is_dropped_after(steps, following)
+
+
+def _target(steps: list[dis.Instruction], jump: int) -> int:
+    return next(at for at in range(jump + 1, len(steps)) if steps[at].offset >= steps[jump].argval)
+
+
+def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
+    """Return whether the value that was just loaded is only added to, as by `.append(x)` or `[key] = x`."""
+    if steps[at].opname in _LOADS:
+        return steps[at].argval in ("append", "appendleft", "add", "extend", "update", "insert", "discard", "clear")
+    above = 0  # the number of values above that value on the stack
+    for step in itertools.islice(steps, at, None):
+        if above == 1 and (step.opname == "STORE_SUBSCR" or (step.opname, step.arg) == ("COPY", 2)):  # = or +=
+            return True
+        above += dis.stack_effect(step.opcode, step.arg)
+        if above <= 0 or step.opname == "SWAP":
+            break
+    return False
 
 
 def _loads(step: dis.Instruction, variable: str) -> bool:
@@ -119,6 +179,6 @@ def _instructions(member: Any, depth: int = 4) -> Iterator[dis.Instruction]:
                 if isinstance(cell.cell_contents, FunctionType):
                     yield from _instructions(cell.cell_contents, depth - 1)
     elif isinstance(member, CodeType):
-        yield from dis.get_instructions(member)
+        yield from (step for step in dis.get_instructions(member) if step.opname not in _PADDING)
         for constant in member.co_consts:
             yield from _instructions(constant)

@@ -63,7 +63,6 @@ class Host(ABC):
     Attributes:
         node: The node, which sets this attribute before it calls any method.
         has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
-        program: The name and version of the present state machine. Only equal programs are compared.
         is_renewed: Whether each engine gets a state machine that holds no part of a failed batch.
         forwarded: Carries out the writes that other nodes forward. With None, such writes are
             refused.
@@ -73,10 +72,19 @@ class Host(ABC):
 
     node: Node
     has_store: bool
-    program: str
     is_renewed = True
     forwarded: Submit | None = None
     application: Application | None = None
+
+    @property
+    @abstractmethod
+    def program(self) -> str:
+        """The name and version of the present state machine. Only equal programs are compared."""
+
+    @property
+    def version(self) -> str:
+        """The version of the application that operators see, or "" for the key-value store."""
+        return ""
 
     @property
     @abstractmethod
@@ -122,7 +130,6 @@ class Node:
     """
 
     version = __version__
-    application_version = ""
 
     def __init__(
         self,
@@ -325,7 +332,7 @@ class Node:
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
         ask, interval_s = self.member.ask_status, self.config.scrub_interval_s
-        self._scrub = Scrub(raft, self.store, self.data_dir, ask, interval_s, self.program, version=self.application_version)
+        self._scrub = Scrub(raft, self.store, self.data_dir, ask, interval_s, self._host)
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)
@@ -394,6 +401,10 @@ class Node:
     @property
     def program(self) -> str:
         return self._host.program
+
+    @property
+    def application_version(self) -> str:
+        return self._host.version
 
     @property
     def application(self) -> Application | None:

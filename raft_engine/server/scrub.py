@@ -40,7 +40,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -94,6 +94,18 @@ _decode_answer: Callable[[bytes], DigestAnswer | None] = msgspec.json.Decoder(Di
 logger = logging.getLogger("raft_engine.node")
 
 
+class Named(Protocol):
+    """The names of a state machine, which may change while the members are upgraded."""
+
+    @property
+    def program(self) -> str:
+        """Only equal programs are compared."""
+
+    @property
+    def version(self) -> str:
+        """A difference from another version only raises an alarm."""
+
+
 class Scrub:
     """The scrub rounds of one running engine. The scrub runs on the engine's event loop, and ends
     with the engine.
@@ -101,8 +113,7 @@ class Scrub:
     Args:
         interval_s: The longest time between two rounds. With 0, the node is not compared with other
             nodes, and reads its state only to clear an alarm.
-        program: The name and version of the state machine. Only equal programs are compared.
-        version: The version of the application. A difference from another version only raises an alarm.
+        machine: Names the state machine.
 
     Attributes:
         damage: What is known to be wrong with the state machine.
@@ -110,13 +121,13 @@ class Scrub:
     """
 
     def __init__(
-        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, program: str, *, version: str
+        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, machine: Named
     ) -> None:
         is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
-        may_blame = not hashes_own_snapshot(program)
+        may_blame = not hashes_own_snapshot(machine.program)
         self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
         raft.owns(damage.store)
-        self.program, self._version = program, version
+        self._machine = machine
         self.last: Comparison | None = None
         self._raft = raft
         self._store = store
@@ -150,7 +161,8 @@ class Scrub:
         if not alarms and self._disagreement:
             hint = Hint(
                 run("compare the nodes with", "raftctl verify digest") if self.damage.may_blame else SUPPLY_DIGEST,
-                "a state machine must not use clocks, random numbers or local files",
+                "one cause is a deploy that changed what a command stores, even in a new field",
+                "another is a state machine that uses clocks, random numbers or local files",
             )
             alarms.append(Alarm("state_differs", self._disagreement, hint, node_id))
         return tuple(alarms)
@@ -162,18 +174,20 @@ class Scrub:
         if not self._interval_s:
             return msgspec.json.encode(DigestAnswer())
         if index == NEW_MARK:
-            return msgspec.json.encode(DigestAnswer(self.program, is_coming=await self._append_mark()))
+            return msgspec.json.encode(DigestAnswer(self._machine.program, is_coming=await self._append_mark()))
         if self._store.last_applied.index == index and self._digest_at(index) is None:
             self._take(await self._present_digest())
         digest = self._digest_at(index)
         if digest is None:
             is_behind = self._store.last_applied.index < index and not self.damage.is_halted
-            answer = DigestAnswer(self.program, is_coming=is_behind, has_passed=self._store.last_applied.index > index)
+            answer = DigestAnswer(
+                self._machine.program, is_coming=is_behind, has_passed=self._store.last_applied.index > index
+            )
         elif not digest.is_over:
-            answer = DigestAnswer(self.program, is_coming=True)
+            answer = DigestAnswer(self._machine.program, is_coming=True)
         else:
             value = "" if digest.value.exception() else digest.value.result()
-            answer = DigestAnswer(self.program, value, parts=digest.parts, version=self._version)
+            answer = DigestAnswer(self._machine.program, value, parts=digest.parts, version=self._machine.version)
         return msgspec.json.encode(answer)
 
     def _digest_at(self, index: int) -> Digest | None:
@@ -321,7 +335,7 @@ class Scrub:
 
     async def _compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Ask the voters until they have read their states, or the next round is due, and act on the result."""
-        own, wait_s = DigestAnswer(self.program, digest.value.result()), ASK_AGAIN_S[0]
+        own, wait_s = DigestAnswer(self._machine.program, digest.value.result()), ASK_AGAIN_S[0]
         deadline = self._loop.time() + max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
         while True:
             answers = await self._ask_voters(digest.log_id.index)
@@ -341,7 +355,9 @@ class Scrub:
         """
         self.last = found
         difference = found.difference + in_parts(differing_parts([digest.parts, *(answer.parts for answer in differing)]))
-        if not (found.is_in_majority or self.damage.note.is_copy) and any(one.version != self._version for one in differing):
+        if not (found.is_in_majority or self.damage.note.is_copy) and any(
+            one.version != self._machine.version for one in differing
+        ):
             cause = "the nodes run different code, so an edited command is the likely cause"
             self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return

@@ -49,7 +49,6 @@ class ApplicationHost(Host):
     """Runs an application's state machine, and gives the application a handle that outlasts each engine."""
 
     has_store = False
-    program = ""
 
     def __init__(self, state_machine: MachineSource, *, is_open: bool = False) -> None:
         """Create the host.
@@ -75,6 +74,14 @@ class ApplicationHost(Host):
         assert self._handle is not None, "no engine has started"
         return self._handle
 
+    @property
+    def program(self) -> str:
+        return "" if self._machine is None else program_of(self._machine.inner)
+
+    @property
+    def version(self) -> str:
+        return "" if self._machine is None else version_of(self._machine.inner)
+
     @functools.cached_property
     def _maker(self) -> MachineMaker:
         return MachineMaker(self._source, self.node.data_dir.state_machine_path, self._results)
@@ -99,8 +106,8 @@ class ApplicationHost(Host):
     def open_state_machine(self) -> ServiceMachine:
         self._machine = self._maker.make()
         self.node.member.kind.admit(machine_kind(self._machine.inner))
-        self.node.store, self.program = self._machine.keys, program_of(self._machine.inner)
-        self.node.application_version = version_of(self._machine.inner)
+        self.node.store = self._machine.keys
+        program_of(self._machine.inner)  # read the class and its source before the engine starts
         return self._machine
 
     def engine_started(self, raft: Raft) -> None:

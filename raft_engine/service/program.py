@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 import gc
 import hashlib
-import inspect
-from pathlib import Path
 from types import FunctionType, ModuleType
 
 from raft_engine.api.backup import kind_of
 from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.common.source_hash import hash_of_source
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
@@ -20,6 +18,8 @@ from raft_engine.storage.interface import DurableStateMachine, StateMachine, Sup
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 
+_LIBRARIES = ("raft_engine", "abc", "typing")
+"""The snapshot of a class does not depend on the release of the engine or of Python."""
 _SEARCHED_MAX = 1000
 """The number of a state machine's nearest objects among which a wrapped store is looked for."""
 
@@ -52,7 +52,8 @@ def program_of(machine: StateMachine) -> str:
         return f"{machine.raft_program()}/values"
     if isinstance(machine, ExactlyOnce):
         return program_of(machine.inner)
-    sources = b"".join(_hash_of_source(kind) for kind in type(machine).__mro__)
+    bases = [base for base in type(machine).__mro__ if base.__module__.partition(".")[0] not in _LIBRARIES]
+    sources = b"".join(map(hash_of_source, bases))
     covered = "digest" if isinstance(machine, SuppliesDigest) else "snapshot"
     return f"{type(machine).__name__}/{hashlib.sha256(sources).hexdigest()[:12]}/{covered}"
 
@@ -60,16 +61,3 @@ def program_of(machine: StateMachine) -> str:
 def version_of(machine: StateMachine) -> str:
     """Return the version that operators see. It changes with any edit of the class."""
     return machine._raft_version() if isinstance(machine, ServedMachine) else program_of(machine).rpartition("/")[0]  # noqa: SLF001 (a subclass may have any public name)
-
-
-@functools.cache
-def _hash_of_source(kind: type) -> bytes:
-    """Return the hash of a class's source file. The file is read only once, because a deployment
-    may replace it while the old code runs.
-    """
-    if kind.__module__.partition(".")[0] in {"raft_engine", "abc", "typing"}:
-        return b""  # the snapshot of a class does not depend on the release of the engine or of Python
-    try:
-        return hashlib.sha256(Path(inspect.getfile(kind)).read_bytes()).digest()
-    except (OSError, TypeError):
-        return b""

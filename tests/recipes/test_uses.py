@@ -1,0 +1,120 @@
+"""A class has the same id on every Python: recipes/uses.py, `Programs.shared_id`, common/source_hash.py."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib
+import sys
+
+import msgspec
+import pytest
+
+from raft_engine import Replicated, Shared, command
+from raft_engine.recipes.uses import used_by_commands
+from raft_engine.service.program import program_of
+from raft_engine.testing.memory_cluster import MemoryCluster
+from tests.recipes.versions import TEMPLATE, version
+
+LONG_BODY = "print(x, x); " * 60
+MANY_NAMES = "".join(f"x.name{number}; " for number in range(260))
+
+
+def uses_of(statement):
+    found = {"__name__": __name__, "Replicated": Replicated, "command": command}
+    exec(f"class App(Replicated):\n @command\n def run(self, x):\n  {statement}", found)
+    return used_by_commands(found["App"])
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        pytest.param(f"if self.items: {LONG_BODY}", "own_read consulted", id="a long if"),
+        pytest.param(f"while self.items is None: {LONG_BODY}", "own_read consulted", id="a long while"),
+        pytest.param(f"{MANY_NAMES}self.items = x", "own", id="many names, and an assignment"),
+        pytest.param(f"{MANY_NAMES}self.items.get(x)", "own_read consulted", id="many names, and a lookup"),
+        ("super().items", ""),
+        ("return self.items and x or None", "own_read consulted"),
+        ("return (self.items or x or x) and 1", "own_read consulted"),
+        ("return (self.items and x\n or None)", "own_read consulted"),
+        ("return not (self.items or x)", "own_read consulted"),
+        ("return self.items or x", "own_read opened consulted"),
+        ("return (self.items or x).get(x)", "own_read opened consulted"),
+        ("return x in (self.items if x else ())", "own_read consulted"),
+        ("return self.items is None", "own_read opened consulted"),
+        ("return 0 < self.items < x", "own_read opened consulted"),
+        ("return [self.items for y in x]", "own_read opened consulted"),
+        ("return any(y in self.items for y in x)", "own_read consulted"),
+        ("return f'{self.items}'", "own_read opened consulted"),
+        ("assert self.items", "own_read consulted"),
+        ("for y in self.items: print(y)", "own_read opened consulted"),
+        ("with self.items: print(x)", "own_read opened consulted"),
+        ("if y := self.items: y.clear()", "own_read opened consulted"),
+        ("match self.items:\n   case None: print(x)\n   case 1: return 1", "own_read opened consulted"),
+        ("match self.items:\n   case None: print(x)", "own_read consulted"),
+        ("y = x; self.items = y", "own"),
+        ("del self.items", "own"),
+        ("self.items += 1", "own"),
+        ("self.items = max(self.items, x)", "own own_read opened"),
+        ("self.items.append(x)", "own_read opened"),
+        ("self.items[x.name.lower()] = x", "own_read opened"),
+        ("self.items[x] += 1", "own_read opened"),
+        ("self.items[x] = self.items.get(x, 0) + 1", "own_read opened"),
+        ("x[0] = self.items", "own_read opened consulted"),
+        ("x[0] += self.items", "own_read opened consulted"),
+        ("x[0] = self.items['limit']", "own_read opened consulted"),
+        ("x[self.items.limit] = 1", "own_read opened consulted"),
+    ],
+)
+def test_every_python_finds_the_same_uses(statement, expected):
+    assert expected.split() == [kind for kind, names in uses_of(statement)._asdict().items() if "items" in names]
+
+
+ANNOTATED = """first: typing.Optional[int]
+    second: None | list[int | str]
+    third: typing.Union[Booking, "Visit"]
+    fourth: typing.Annotated[tuple[int, ...], 1]
+    fifth: typing.Dict[str, typing.Any]
+    sixth: typing.Sequence[uuid.UUID]"""
+CLASSES = {
+    "befe344c50ea": lambda: Shared,
+    "713f50bcbc6d": lambda: version().Served,
+    "54831b7f06af": lambda: version(("#attribute", ANNOTATED), record="struct").Served,
+    "f73ab5aad9a6": lambda: version(("enum.Enum", "enum.Flag"), ('"card"', "1"), ('"cash"', "2"), record="slots").Served,
+}
+"""Classes by the id of the program that 0.5.0 announces for them."""
+
+
+@pytest.mark.parametrize("released", CLASSES)
+def test_a_class_keeps_its_released_id(released):
+    assert released == CLASSES[released]()().raft_state.full_program.id
+
+
+SOURCE = TEMPLATE.replace("(#base)", "") + "class Plain: ..."
+
+
+@pytest.fixture
+def module(tmp_path, monkeypatch):
+    (tmp_path / "hashed.py").write_text(SOURCE, newline="\r\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield importlib.import_module("hashed")
+    del sys.modules["hashed"]
+
+
+def test_the_hashes_of_a_source_are_the_released_ones_and_outlast_its_file(module, tmp_path):
+    of_text = hashlib.sha256(f"{SOURCE}\n".encode()).hexdigest()[:8]
+    of_bytes = hashlib.sha256(hashlib.sha256((tmp_path / "hashed.py").read_bytes()).digest()).hexdigest()[:12]
+    for _ in range(2):
+        assert (of_text, f"Plain/{of_bytes}/snapshot") == (module.App().raft_state.code, program_of(module.Plain()))
+        (tmp_path / "hashed.py").write_text("the next version")
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_members_use_the_id_that_an_earlier_release_computed_from_the_same_source(module, is_edited):
+    released = module.App()
+    state = released.raft_state
+    state.interface = msgspec.structs.replace(state.interface, changes=state.interface.changes | {"pay": ["visits"]})
+    state.code += "edited" * is_edited
+    cluster = MemoryCluster({1: module.App, 2: lambda: released})
+    assert is_edited == (state.interface.id != cluster.nodes[1].raft_program())
+    cluster.restart(2, module.App, None)
+    assert {module.App().raft_program()} == {node.raft_program() for node in cluster.nodes.values()}
