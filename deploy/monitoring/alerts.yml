@@ -183,6 +183,14 @@ groups:
         annotations:
           summary: "The nodes of {{ $labels.job }} have different states or snapshots"
           action: raftctl verify digest
+      - alert: RaftAttributeSetAside
+        # The window bridges the restart of the only node that reports the attribute.
+        expr: max by (job, attribute) (max_over_time(raft_attribute_set_aside[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} discards changes to the attribute {{ $labels.attribute }}"
+          action: raftctl doctor names the deploy to finish or to cancel
       - alert: RaftAlarm
         expr: raft_alarm{code!~"state_damaged|state_differs"} == 1
         for: 1m

@@ -250,6 +250,20 @@ tests:
               summary: The nodes of stock have different states or snapshots
               action: raftctl verify digest
       - {eval_time: 4m, alertname: RaftAlarm}
+  - name: one deploy ends, and another one lasts through a restart
+    interval: 1m
+    input_series:
+      - {series: 'raft_attribute_set_aside{job="orders",instance="n1",attribute="notes",cause="deploy"}', values: '1x9 stale'}
+      - {series: 'raft_attribute_set_aside{job="stock",instance="s1",attribute="receipts",cause="deploy"}', values: '1x9 stale 1x9'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftAttributeSetAside}
+      - eval_time: 16m
+        alertname: RaftAttributeSetAside
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stock, attribute: receipts}
+            exp_annotations:
+              summary: stock discards changes to the attribute receipts
+              action: raftctl doctor names the deploy to finish or to cancel
   - name: a node is down, then service discovery drops it, and then the other node too
     interval: 1m
     input_series:

@@ -20,6 +20,7 @@ from raft_engine.management.store_reads import CountsReader
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
+from raft_engine.types.deploys import SetAside
 from raft_engine.types.ids import Incarnation, NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
@@ -126,6 +127,10 @@ class NodeControl(Protocol):
     @property
     def application_version(self) -> str:
         """The version of the application's state machine, or "" for the key-value store."""
+
+    @property
+    def set_aside(self) -> SetAside | None:
+        """The attributes of a replicated class whose changes are discarded at present."""
 
     @property
     def program(self) -> str:

@@ -98,6 +98,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         engine_starts=node.member.engine_starts,
         version=node.version,
         application=node.application_version or UNSET,
+        set_aside=node.set_aside or UNSET,
         advertised=_address_body(node.advertised),
         birth=node.member.bootstrap_state.value,
         bootstrap_state=node.member.bootstrap_state.value,

@@ -15,6 +15,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from raft_engine.common.deployment import Deployment
 from raft_engine.common.run_record import RunSummary
+from raft_engine.types.deploys import SetAside
 from raft_engine.types.hints import HintStep
 
 _INT64_MAX = 2**63 - 1
@@ -431,6 +432,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         excluded: The code of the alarm that excludes this node from every quorum, or null.
         snapshot_is_point: Whether the newest snapshot is a checkpoint snapshot.
         application: The version of the application's state machine. The key-value store omits this field.
+        set_aside: The attributes of a replicated class whose changes are discarded during a deploy. Without
+            such attributes, the field is omitted.
         log_bytes: The size of the log's segment files. A node whose log is not open omits this field.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader
@@ -482,6 +485,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     deployment: Deployment | None = None
     excluded: str | None = None
     application: str | UnsetType = UNSET
+    set_aside: SetAside | UnsetType = UNSET
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
     waiting_ms: dict[int, int] | UnsetType = UNSET

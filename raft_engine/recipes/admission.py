@@ -20,6 +20,7 @@ from raft_engine.recipes.calls import OTHER_VERSION, PLAIN_VERSION, Call, Method
 from raft_engine.recipes.clock import RESET, TimeReset
 from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
 from raft_engine.recipes.program import EXPECTED, Program
+from raft_engine.recipes.removing import check_prepared
 from raft_engine.recipes.state import CLUSTER, TRACKED, State
 
 KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
@@ -89,9 +90,13 @@ def _expectation(state: State, call: ExactCall) -> bytes:
     """Return the entry for a call of `prepare_deploy`."""
     data = Neutral(call, state).arguments.get("program")
     try:
-        return entry_of(EXPECTATION, Expectation(None if data is None else msgspec.msgpack.decode(data, type=Program)))
+        program = None if data is None else msgspec.msgpack.decode(data, type=Program)
+        entry = entry_of(EXPECTATION, Expectation(program))
     except (msgspec.MsgspecError, TypeError, RecursionError, UnicodeError) as error:
         raise Rejected(f"the argument of prepare_deploy does not describe a class: {error}") from error
+    if program is not None:
+        check_prepared(state, program)
+    return entry
 
 
 def _not_everywhere(state: State, command: str, members: Collection[int]) -> list[str]:

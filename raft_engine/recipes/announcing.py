@@ -34,9 +34,12 @@ from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
 from raft_engine.recipes.first_values import Announcement, Deployment, unsettled_values
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.program import Program
+from raft_engine.recipes.removing import check_removal
+from raft_engine.recipes.set_aside import set_aside
 from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
+from raft_engine.types.deploys import SetAside
 
 RECIPES_VERSION: Final = TRACKED
 """The version of this package's entries.
@@ -146,6 +149,7 @@ class Announcer:
         self._old_writes: list[tuple[int, int]] = []
         self._forgets_at = 0.0
         self._has_waited = False
+        self._logged: SetAside | None = None
         self._ready_with: object = None
         """The members, programs and versions with which this node was last found to be ready."""
 
@@ -165,6 +169,7 @@ class Announcer:
                 if not has_reported or self._is_due(raft):
                     await self._report(raft)
                     has_reported = True
+                self._log_set_aside(raft)
                 pause_s = max(PAUSE_S, BUSY_PAUSE * await self._keep_time(raft, takes_long=pause_s > PAUSE_S))
                 if not self._state.is_recorded and not self._is_due(raft):
                     await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
@@ -179,12 +184,23 @@ class Announcer:
                 pass
             await asyncio.sleep(pause_s)
 
+    def _log_set_aside(self, raft: ServiceRaft) -> None:
+        aside = set_aside(self._state, members_of(raft))
+        if aside is not None and aside != self._logged:
+            logger.warning("%s (hint: %s)", aside.detail, aside.hint)
+        elif aside is None and self._logged is not None:
+            logger.info("no attribute is set aside any longer")
+        self._logged = aside
+
     async def _report(self, raft: ServiceRaft) -> None:
         def due(_machine: object) -> list[bytes]:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
         for _ in range(3):  # the versions, the beginning of version 3, the program
             entries = await raft.read(InThread(due))
+            silent = await check_removal(self._state, raft)
+            if silent and raft.current_leader in (None, *silent):
+                raise raft.no_leader("no leader has said which attributes its commands need")
             for data in entries:
                 await raft.client_write(data, forward=True)
             if not (entries and self._is_due(raft)):
@@ -249,6 +265,7 @@ class Announcer:
             raise raft.no_leader(
                 "no leader recorded this node's version of the class in time; the call was not carried out"
             ) from error
+        self._log_set_aside(raft)
 
     def _has_heard_all(self, raft: ServiceRaft) -> bool:
         state, members = self._state, members_of(raft)

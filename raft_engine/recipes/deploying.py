@@ -27,8 +27,10 @@ def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) ->
 def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     """Make the cluster write only entries that another version of the class can apply.
 
-    Call this before you roll back, or remove an attribute that commands change. The cluster then
-    behaves as if one member ran `version` already, until the members' versions change.
+    Call this before you roll back. The cluster then behaves as if one member ran `version` already:
+    commands see the initial values of the attributes that `version` lacks, and cannot change them.
+    That lasts until you cancel it, or a member starts with other attributes, commands or types. An
+    edit inside a method may not end it.
 
     Args:
         app: The object of a member, or one that `connect` has returned.
@@ -40,5 +42,7 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
 
     Raises:
         NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
+        Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
+            that commands still read.
     """
     return app.raft_send(_EXPECT, None if version is None else version().raft_state.full_program.encoded)

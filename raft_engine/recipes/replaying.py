@@ -49,7 +49,8 @@ class Replay:
             if lost and state.version >= TRACKED:
                 raise MissingAttribute(
                     f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
-                    "a deploy without that attribute needs prepare_deploy() and then a snapshot on every node; "
+                    "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
+                    "or call prepare_deploy() if you roll back (docs/classes.md); "
                     f"{OTHER_VERSION}"
                 )
             self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")

@@ -73,7 +73,9 @@ from raft_engine.recipes.copies import detached
 from raft_engine.recipes.first_values import Announcement, Deployment, record
 from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.member import MemberClient, RemoteCalls
+from raft_engine.recipes.removing import check_removal, readers
 from raft_engine.recipes.replaying import Replay
+from raft_engine.recipes.set_aside import set_aside
 from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, State
 from raft_engine.recipes.styles import styled
 from raft_engine.recipes.tracking import Tracker
@@ -83,6 +85,7 @@ from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode, encode_in_order
 from raft_engine.recipes.waiting import Watcher
 from raft_engine.service.state_machine import ServedMachine
+from raft_engine.types.deploys import SetAside
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -392,6 +395,15 @@ class Replicated(ServedMachine):
         if self._raft_has_recomputed:
             return "other code wrote the latest commands that it has applied"
         return self.raft_state.tracker.doubt()
+
+    def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
+        return set_aside(self.raft_state, members)
+
+    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
+        return readers(self.raft_state)
+
+    async def _raft_check_removal(self, raft: Any) -> None:
+        await check_removal(self.raft_state, raft)
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED

@@ -136,6 +136,15 @@ class Tracker:
     def is_untouched(self, name: str) -> bool:
         return bool(self.first.get(name)) and self._encoded(name) == self.first[name]
 
+    def differs_from_first(self, name: str) -> bool:
+        """Return whether a command would see another value if the attribute were set aside."""
+        if name not in self.used or name in self.unstorable:
+            return False
+        first = self.first_value(name)
+        if issubclass(type(first), _COLLECTIONS) and len(first) < self._size(name):
+            return True  # without encoding a large value
+        return self._encoded(name) != self.first.get(name, [])
+
     def assign(self, values: dict[str, Any]) -> None:
         self.used.update(values)
         for name, value in values.items():

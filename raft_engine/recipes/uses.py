@@ -95,7 +95,8 @@ def _receivers(member: Any) -> list[tuple[Any, str]]:
 
 def _note_uses(steps: list[dis.Instruction], own: str, uses: Uses) -> Iterator[str]:
     """Add the attributes of one function to `uses`, and yield their names. `own` is its name for `self`."""
-    read, written = set(), set()
+    read: set[tuple[str, object]] = set()  # names with their lines
+    written: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
         place = step.argval, step.positions and step.positions.lineno
         if step.opname in _STORES and _loads(steps[at - 1], own):

@@ -46,6 +46,7 @@ from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.forwarding import Submit
 from raft_engine.types.comparison import Comparison
+from raft_engine.types.deploys import ASK_NEEDS, Needs, SetAside
 from raft_engine.types.ids import Incarnation
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
@@ -100,6 +101,17 @@ class Host(ABC):
 
     def engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
         """Begin the work that accompanies an engine."""
+
+    async def check_start(self) -> None:  # noqa: B027 (optional)
+        """Raise `ConfigError` if the state machine must not serve beside those of the other members."""
+
+    async def needs(self) -> Needs | None:
+        """Return what another member must know for `check_start`, if a replicated class runs."""
+        return None
+
+    def set_aside(self) -> SetAside | None:
+        """Return the attributes of a replicated class whose changes are discarded at present."""
+        return None
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
         """Return the alarms of the node together with those of the state machine."""
@@ -241,6 +253,7 @@ class Node:
                 await node.member.start_or_stay(on_damage=stays_on_damage)
             else:
                 await node.member.start_raft()
+            await host.check_start()
             await node._listen()
         except BaseException:
             await node.close()
@@ -350,7 +363,9 @@ class Node:
         self.request_shutdown()
 
     async def _status(self, digest_at: int | None) -> bytes:
-        """Return this node's status for another member, or the digest that the member asks for."""
+        """Return this node's status for another member, or the digest or the needs that the member asks for."""
+        if digest_at == ASK_NEEDS:
+            return msgspec.json.encode(await self._host.needs())
         if digest_at is not None:
             return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
         # The module is loaded when it is needed, because an application may have no endpoint.
@@ -405,6 +420,10 @@ class Node:
     @property
     def application_version(self) -> str:
         return self._host.version
+
+    @property
+    def set_aside(self) -> SetAside | None:
+        return self._host.set_aside()
 
     @property
     def application(self) -> Application | None:

@@ -27,6 +27,7 @@ from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
 
 if TYPE_CHECKING:
+    from raft_engine.server.scrub import Ask
     from raft_engine.service.forwarder import Forwarder
 
 T = TypeVar("T")
@@ -70,6 +71,7 @@ class ServiceRaft(Raft):
         self.thread: EngineThread | None = None
         """The thread that runs only this engine, if there is one."""
         self.look: Look
+        self.ask_member: Ask
         self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
         self.queries: QueryWatch

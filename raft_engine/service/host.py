@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from raft_engine.api.engine_view import outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
 from raft_engine.runtime.cross_thread import Home
@@ -20,8 +21,9 @@ from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.program import machine_kind, program_of, version_of
 from raft_engine.service.query_watch import QueryWatch
-from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
+from raft_engine.service.state_machine import InThread, MachineMaker, MachineSource, ServedMachine, ServiceMachine, is_object
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.types.deploys import Needs, SetAside
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -121,11 +123,32 @@ class ApplicationHost(Host):
             self.application = self._machine.inner.raft_application(handle)
             self._announcing = asyncio.create_task(self._machine.inner.announce(handle), name="raft-announce")
 
+    def _running_class(self) -> ServedMachine | None:
+        """Return the state machine if it is a replicated class, and its engine runs."""
+        machine = self._machine and self._machine.inner
+        return machine if isinstance(machine, ServedMachine) and self.node.raft is not None else None
+
+    async def check_start(self) -> None:
+        if (machine := self._running_class()) is not None:
+            await machine._raft_check_removal(self.handle)  # noqa: SLF001 (a subclass may have any public name)
+
+    async def needs(self) -> Needs | None:
+        if (machine := self._running_class()) is None:
+            return None
+        readers = await self.handle.look(InThread(lambda _: machine._raft_readers_of_attributes()))  # noqa: SLF001 (a subclass may have any public name)
+        return Needs(self.program, readers)
+
+    def set_aside(self) -> SetAside | None:
+        if (machine := self._running_class()) is None:
+            return None
+        return machine._raft_set_aside(outline_of(self.handle).membership.membership.nodes)  # noqa: SLF001 (a subclass may have any public name)
+
     def _new_handle(self, first: Raft) -> ServiceRaft:
         node = self.node
         handle = ServiceRaft(first, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
         watch = functools.partial(QueryWatch, handle, lambda: cast("ServiceMachine", self._machine), self._results)
         handle.queries, handle.value_queries = watch(is_timed=True), watch(is_timed=False)
+        handle.ask_member = node.member.ask_status
         handle.forwarder = Forwarder(
             handle,
             lambda: (node.cluster, node.cluster_id),

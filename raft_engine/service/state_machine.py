@@ -30,6 +30,7 @@ from raft_engine.service.local_results import LocalResults
 from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine, SuppliesDigest
+from raft_engine.types.deploys import SetAside
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -93,6 +94,18 @@ class ServedMachine:
     @abstractmethod
     def _raft_why_log_is_safer(self) -> str:
         """Return why the snapshot just taken may lack effects that a replay would restore, or an empty string."""
+
+    @abstractmethod
+    def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
+        """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
+
+    @abstractmethod
+    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
+        """Return `Needs.readers`, while no entry is applied."""
+
+    @abstractmethod
+    async def _raft_check_removal(self, raft: Any) -> None:
+        """Stop the engine and raise `ConfigError` if the class lacks an attribute that other members need."""
 
     @abstractmethod
     def raft_is_upgrading(self) -> bool:

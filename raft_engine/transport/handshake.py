@@ -20,7 +20,8 @@ etcd `rafthttp` compares cluster id, server version and receiver id on each new 
 A `StatusReply` has the status as in `GET /v1/status`. A node of version 0.1.0 closes the connection
 instead of answering. The reply to `digest_at` is a `DigestAnswer` (`types/comparison.py`) as an
 object, or null if the engine is stopped. A `digest_at` of 0 asks the leader to
-append an entry at which every node computes its digest. Versions before 0.4 ignore the field.
+append an entry at which every node computes its digest, and -1 asks for `Needs` (`types/deploys.py`).
+Versions before 0.4 ignore the field.
 
 With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a
 dialer uses TLS. A TLS handshake begins with `16 03` and a third byte that is not 0. Read as a length,

@@ -259,6 +259,11 @@ def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.WARN, evidence, "synchronise its clock (NTP)", node=node)
 
 
+def _set_aside(facts: DoctorInput) -> Iterator[Diagnosis]:
+    if aside := facts.now.set_aside:
+        yield Diagnosis(Severity.WARN, aside.detail, aside.hint)
+
+
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     running = {status.node_id: status.application for status in facts.now.of_members if status.application}
     if len({*running.values()}) > 1:
@@ -306,6 +311,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "plaintext": _plaintext,
     "token-file": _token,
     "clocks": _clocks,
+    "set-aside": _set_aside,
     "versions": _versions,
     "backup": _backup,
 }

@@ -205,6 +205,14 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     downgrade_to: str | None = None
 
 
+class SetAside(msgspec.Struct, frozen=True):
+    """The attributes of a replicated class whose changes are discarded during a deploy."""
+
+    attributes: tuple[str, ...] = ()
+    detail: str = ""
+    hint: str = ""
+
+
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_state": "birth"}):
     """What a node reports of itself. `replication` is None on a node that does not lead.
 
@@ -219,6 +227,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     engine_starts: int = 0
     version: str = ""
     application: str = ""
+    set_aside: SetAside | None = None
     advertised: Address = Address()
     bootstrap_state: str = "started"
     state: str = ""

@@ -24,7 +24,7 @@ import msgspec
 
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
+from raftctl.cluster.models import Membership, NodeStatus, Replication, SetAside, index_of
 from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_ms
@@ -333,6 +333,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def has_stalled_leader(self) -> bool:
         """Whether the leader answers no write, however many voters are up."""
         return self.leader is not None and bool(self.stall(self.leader.node_id))
+
+    @property
+    def set_aside(self) -> SetAside | None:
+        """The attributes whose changes are discarded. A node that is cut off may report a deploy that has ended."""
+        current = [status for status in self.of_members if status.leader is not None] or self.of_members
+        reports = [status.set_aside for status in current if status.set_aside]
+        return max(reports, key=lambda report: len(report.attributes), default=None)
 
     def has_alarm(self, *codes: str) -> bool:
         """Return whether any node reports one of these alarms."""

@@ -254,12 +254,14 @@ def run_lines(run: RunSummary | None, observed: Observation, own: str | None = N
 
 
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
-    """Return a line for each alarm, followed by its fix."""
+    """Return a line for each alarm and for the attributes that are set aside, followed by its fix."""
     lines: list[Part] = []
     for status in observed.statuses:
         for alarm in (alarm for alarm in status.alarms if not is_planned(run, status, alarm)):
             lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"))
             lines += [Labelled("  fix: ", workable(observed, alarm.advice, run))] if alarm.hint else []
+    if aside := observed.set_aside:
+        lines += [printable(f"set aside: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]
     return lines
 
 

@@ -235,6 +235,7 @@ class FakeNode:
     has_store = True
     application = None
     application_version = ""
+    set_aside = None
     program = "raft_engine.kv/1"
     comparison = None
     node_id = NodeId(1)

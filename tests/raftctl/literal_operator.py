@@ -199,7 +199,7 @@ class Operator:
 
     def deploy(self, _node: int, _found: re.Match[str]) -> bool:
         for status in self.world.nodes.values():
-            status["application"] = "v1"
+            status.update(application="v1", set_aside=None)
         return True
 
     def name_members(self, _node: int, _found: re.Match[str]) -> bool:

@@ -315,6 +315,11 @@ CASES = {
         "a node's": lambda w: w.ahead_s.update({2: -100.0}),
         "this machine's": lambda w: w.ahead_s.update({1: 100.0, 2: 100.0, 3: 100.0}),
     },
+    "set-aside": {
+        "a deploy": lambda w: w.nodes[2].update(
+            set_aside={"detail": "receipts", "hint": "deploy one version on all members"}
+        )
+    },
     "versions": {
         "an older node": older_node,
         "a deploy": lambda w: [status.update(application=f"v{node % 2}") for node, status in w.nodes.items()],

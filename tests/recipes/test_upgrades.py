@@ -14,7 +14,7 @@ from raft_engine.recipes.calls import UnknownCall
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from tests.recipes.nodes import Node
-from tests.recipes.versions import ALLOWED, RECORDS, version
+from tests.recipes.versions import ALLOWED, RECORDS, USES, version
 
 FIELD, MEMBER, ATTRIBUTE = (ALLOWED[row][0] for row in ("a new field", "a new enum value", "a new attribute"))
 RENAME = ("Booking", "Reservation")
@@ -47,9 +47,16 @@ def test_every_allowed_change_survives_an_upgrade_and_a_rollback(seed):
     check_upgrade(version(record=record).Served, new.Served, seed=seed, runs=1, calls=8)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("row", USES)
+def test_an_existing_command_may_use_an_addition_as_its_row_says(row):
+    check_upgrade(version().Served, version(ALLOWED[row][0], *USES[row]).Served, runs=1, calls=8)
+
+
 @pytest.mark.parametrize(
     ("edits", "message"),
     [
+        ([FIELD, ("#effect", "booking.wheelchair = True")], "differ"),
         ([("self.price +", "self.price * 2 +")], "differ"),
         ([("#attribute", "count: int"), ("self._number += 1", "self.count += 1")], "book changes the attribute count"),
         ([("#field", "row: int")], "requires row"),

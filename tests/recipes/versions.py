@@ -80,6 +80,26 @@ NOTE = """
     def note(self, seat: str) -> None:
         self.notes[seat] = self.by_seat[seat]
     #attribute"""
+
+
+def behind_a_flag(flag, effect):
+    """Return the edits that let `book` have a further effect, once the command `enable_FLAG` was called."""
+    switch = f"{flag}: bool\n    @command\n    def enable_{flag}(self) -> None: self.{flag} = True\n    #attribute"
+    return [("#attribute", switch), ("#effect", f"if self.{flag}: {effect}\n        #effect")]
+
+
+FEE = behind_a_flag("has_fee", "self.charged.append(5)")
+FEE_FOR_GOOD = [("if self.has_fee: ", "")]
+NO_FEE_FLAG = [("has_fee: bool", ""), ("self.has_fee = True", "pass")]
+"""With the two lists before it, the three deploys in the life of a flag."""
+USES = {
+    "a new parameter": [("return True", "self.charged += [tip] if tip else []\n        return True")],
+    "a new attribute": [("#effect", "self.notes[booking.seat] = booking\n        #effect")],
+    "a new field": behind_a_flag("fills_field", "booking.wheelchair = True"),
+    "a new enum value": behind_a_flag("takes_vouchers", "booking.paid = Method.VOUCHER"),
+    "a new subclass": behind_a_flag("reduces", "self.by_seat[booking.seat] = Reduced(seat=booking.seat)"),
+}
+"""How an existing command may use what the first edit of a row adds."""
 ALLOWED = {
     "a new command or query": [
         ("#methods", REFUND),

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from raft_engine.management.admission import descriptors_max, open_descriptors
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.log_writer import log_writer
+from raft_engine.types.deploys import SetAside
 from raft_engine.types.durations import BOUNDS_MS, Histogram
 from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.messages import (
@@ -106,6 +107,7 @@ def exposition(context: Context, counts: Counts) -> str:
     alarms = {(alarm.code, alarm.node or NOBODY) for alarm in (*node.alarms, *metrics.alarms)}
     raised = [({"code": code, "node": who}, 1) for code, who in sorted(alarms)]
     page.gauges("raft_alarm", "1 for each alarm that is raised.", raised)
+    _set_aside(node.set_aside, page)
     writer = log_writer()
     dropped = [({"log": "stderr"}, writer.dropped if writer else 0), ({"log": "audit"}, node.audit.dropped)]
     text = "Lines that are missing on standard error (`stderr`) or in the audit file (`audit`)."
@@ -118,6 +120,15 @@ def exposition(context: Context, counts: Counts) -> str:
     ]
     page.counters("raft_http_requests_total", "Replies sent, by method, route and status.", replies)
     return "\n".join(page.lines) + "\n"
+
+
+def _set_aside(aside: SetAside | None, page: _Page) -> None:
+    samples: list[Sample] = []
+    if aside is not None:
+        cause = "prepare_deploy" if aside.prepared else "deploy"
+        samples = [({"attribute": name, "cause": cause}, 1) for name in aside.attributes]
+    text = "1 for each attribute whose changes are discarded until a `deploy` ends, or a `prepare_deploy` is cancelled."
+    page.gauges("raft_attribute_set_aside", text, samples)
 
 
 def _consensus(metrics: RaftMetrics, page: _Page) -> None:

@@ -1,0 +1,48 @@
+"""Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
+
+The report follows the programs in the log, so it includes members that are down. It is no alarm,
+because every alarm that a released raftctl does not know fails `health`, which rolling deploys wait for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from raft_engine.common.wording import node_list
+from raft_engine.recipes.program import EXPECTED, Program
+from raft_engine.recipes.state import State
+from raft_engine.types.deploys import SetAside
+
+
+def set_aside(state: State, members: Collection[int]) -> SetAside | None:
+    """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
+    programs = state.programs.in_force(members)
+    of_members = [program for node, program in programs.items() if node != EXPECTED]
+    missing = {
+        node: {name for other in of_members for name in other.missing_in(program) if _is_state(state, other, name)}
+        for node, program in programs.items()
+    }
+    attributes = sorted(set[str]().union(*missing.values()))
+    if not attributes:
+        return None
+    is_prepared = bool(missing.pop(EXPECTED, None))
+    lacking = [node for node, names in missing.items() if names]
+    versions, remedies = [], []
+    if lacking:
+        versions.append(f"on {node_list(lacking)}")
+        remedies.append("deploy one version on all members, and remove a member that is gone")
+    if is_prepared:
+        versions.append("given to prepare_deploy")
+        remedies.append("deploy the prepared version, or cancel it with prepare_deploy(app, None)")
+    subject = f"the attribute {attributes[0]} is" if len(attributes) == 1 else f"the attributes {', '.join(attributes)} are"
+    detail = (
+        f"{subject} missing from the class {' and the class '.join(versions)}, "
+        "so commands see the initial value and their changes to it are discarded"
+    )
+    return SetAside(attributes, lacking, is_prepared, detail, "; ".join(remedies))
+
+
+def _is_state(state: State, program: Program, name: str) -> bool:
+    """Return whether commands use an attribute. A cache or a lock may be missing on some members for good."""
+    is_named = name in program.attributes or name in program.changed_attributes
+    return name not in program.unstorable and (is_named or name in state.tracker.used or name in state.foreign)

@@ -1,0 +1,40 @@
+"""What members report while they run different versions of a replicated class."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+ASK_NEEDS: Final = -1
+"""The `digest_at` with which a member asks for `Needs`. Releases before 0.6.0 answer with their `program` alone."""
+
+
+class SetAside(msgspec.Struct, frozen=True):
+    """The attributes of a replicated class whose changes are discarded, because a version of the class lacks them.
+
+    Attributes:
+        attributes: Their names.
+        lacking: The members whose version lacks one of them. These members may be down.
+        prepared: Whether the version that was given to `prepare_deploy` lacks one of them.
+        detail: The attributes and the cause, as a sentence.
+        hint: How to end this state.
+    """
+
+    attributes: list[str]
+    lacking: list[int]
+    prepared: bool
+    detail: str
+    hint: str
+
+
+class Needs(msgspec.Struct, frozen=True):
+    """The attributes without which a member's commands would behave differently.
+
+    Attributes:
+        program: The name of the member's state machine, as in a `DigestAnswer`.
+        readers: For each attribute that has changed, the commands that read it. None before 0.6.0.
+    """
+
+    program: str = ""
+    readers: dict[str, list[str]] | None = None

@@ -1,0 +1,171 @@
+"""Removing an attribute splits no data, and nothing is set aside unseen: recipes/removing.py, set_aside.py."""
+
+from __future__ import annotations
+
+import httpx
+import pytest
+
+from raft_engine import ConfigError, Rejected, prepare_deploy
+from raft_engine.recipes.removing import objection, readers, removed_attributes
+from raft_engine.recipes.set_aside import set_aside
+from raft_engine.testing.memory_cluster import MemoryCluster
+from raft_engine.testing.replicated import check_upgrade
+from raft_engine.types.deploys import Needs
+from tests.polling import until
+from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, version
+from tests.service.services import node_of
+
+RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
+UNANNOTATED = [("has_fee: bool", "has_fee = False")]
+IN_A_DICT = [
+    ("has_fee: bool", ""),
+    ("self._number = 100", "self._number, self.has_fee = 100, {'on': False}"),
+    ("self.has_fee = True", "self.has_fee['on'] = True"),
+    ("if self.has_fee:", "if self.has_fee['on']:"),
+]
+
+
+def without_flag():
+    return version(*FEE, *FEE_FOR_GOOD, *NO_FEE_FLAG)
+
+
+def in_use(*edits, enabled=True):
+    """Return a cluster that was upgraded from the template to these edits, and a client that has used them."""
+    module = version(*edits)
+    cluster = MemoryCluster(dict.fromkeys((1, 2), version().Served))
+    for node in (1, 2):
+        cluster.restart(node, module.Served, None)
+    app = cluster.client(module.Served)
+    if enabled and hasattr(app, "enable_has_fee"):
+        app.enable_has_fee()
+    app.book(module.Booking(seat="1A"))
+    return cluster, app
+
+
+async def announced(started, cls):
+    services = await started(3, machine=cls)
+    await until(lambda: 3 == len(services.rafts[1].state_machine.raft_state.programs.of_members))
+    return services
+
+
+def objection_to(module, cluster, needs=None):
+    state = cluster.restarted(module.Served, cluster.snapshot(1)).raft_state
+    needs = needs or Needs(readers=readers(cluster.nodes[2].raft_state))
+    return objection(state, removed_attributes(state, cluster.nodes), 2, needs)
+
+
+@pytest.mark.parametrize("form", [[], UNANNOTATED, IN_A_DICT], ids=["annotated", "unannotated", "in a dict"])
+@pytest.mark.parametrize("enabled", [False, True])
+def test_a_flag_cannot_go_while_it_is_set_and_read(form, enabled):
+    cluster, _ = in_use(*FEE, *form, enabled=enabled)
+    for module in (without_flag(), version()):
+        assert enabled == ("has_fee, which the command book still reads on node 2" in objection_to(module, cluster))
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [
+        pytest.param([*FEE, *FEE_FOR_GOOD], id="no command reads it"),
+        pytest.param(RECEIPTS, id="commands only fill it"),
+        pytest.param(
+            [*RECEIPTS, ("#methods", "@command\n    def last(self) -> int: return self.receipts[-1]")],
+            id="its reader goes too",
+        ),
+    ],
+)
+def test_other_attributes_can_go(edits):
+    assert "" == objection_to(version(), in_use(*edits)[0])
+
+
+def test_a_prepared_rollback_may_hide_a_flag_but_a_prepared_removal_may_not():
+    cluster, app = in_use(*FEE)
+    with pytest.raises(Rejected, match=r"never run.*has_fee.*retire-a-flag"):
+        prepare_deploy(app, without_flag().Served)
+    prepare_deploy(app, version().Served)
+    assert "" == objection_to(version(), cluster)
+
+
+def test_an_earlier_release_objects_if_it_runs_commands_that_change_the_attribute():
+    cluster, _ = in_use(*FEE)
+    released = Needs(f"{cluster.nodes[2].raft_program()}/values")
+    assert "has_fee, which commands still use" in objection_to(without_flag(), cluster, released)
+    assert "" == objection_to(without_flag(), cluster, Needs(f"{without_flag().Served().raft_program()}/values"))
+    assert "" == objection_to(version(*FEE, *ALLOWED["an attribute that nothing uses any longer"]), cluster, released)
+
+
+@pytest.mark.slow
+def test_both_deploys_that_retire_a_flag_pass_the_check():
+    class Enabled(version(*FEE).Served):
+        has_fee = True
+
+    unread = version(*FEE, *FEE_FOR_GOOD).Served
+    check_upgrade(Enabled, unread, runs=1, calls=8)
+    check_upgrade(unread, without_flag().Served, runs=1, calls=8)
+
+
+@pytest.mark.slow
+async def test_a_refused_version_leaves_the_data_alone_and_a_whole_restart_is_not_refused(started):
+    old, new = version(*FEE), version()
+    services = await announced(started, old.Served)
+    await services.rafts[1].state_machine.enable_has_fee()
+    await services.stop(1)
+    await services.rafts[2].state_machine.book(old.Booking(seat="1A"))
+    with pytest.raises(ConfigError, match="has_fee"):
+        await services.open(1, state_machine=new.Served)
+    await services.start(1)
+    for raft in services.rafts.values():
+        assert [1101, 5] == await raft.state_machine.look(lambda app: app.charged)
+    await services.stop()
+    await services.start(1, 2, state_machine=new.Served)
+    await services.rafts[1].state_machine.book(new.Booking(seat="2A"))
+
+
+@pytest.mark.slow
+async def test_a_node_that_learns_of_the_flag_while_it_catches_up_stops_before_it_announces_itself(started):
+    old, new = version(*FEE, *IN_A_DICT), without_flag()
+    services = await announced(started, old.Served)
+    await services.rafts[1].state_machine.enable_has_fee()
+    services.rafts[1].fail(ConfigError("this node stops without a snapshot"))
+    await services.stop(1)
+    await services.start(1, state_machine=new.Served)
+    await until(lambda: "has_fee" in (node_of(services.rafts[1]).fatal or ""))
+    await services.rafts[2].state_machine.book(old.Booking(seat="1A"))
+    assert [1101, 5] == services.rafts[2].state_machine.charged
+
+
+def test_both_causes_are_reported_until_they_end():
+    cluster, app = in_use(*RECEIPTS)
+
+    def reported(members=(1, 2)):
+        aside = set_aside(cluster.nodes[1].raft_state, members)
+        return aside and (aside.attributes, aside.lacking, aside.prepared, "prepare_deploy(app, None)" in aside.hint)
+
+    prepare_deploy(app, version().Served)
+    assert (["receipts"], [], True, True) == reported()
+    prepare_deploy(app, None)
+    assert reported() is None
+    cluster.restart(2, version().Served, cluster.snapshot(2))
+    assert (["receipts"], [2], False, False) == reported()
+    assert reported(members=[1]) is None
+
+
+def test_a_cache_of_one_process_is_not_reported():
+    cached = version(("self._number = 100", "self._number, self.cache = 100, {}"))
+    cluster = MemoryCluster({1: cached.Served, 2: version().Served})
+    cluster.client(cached.Served).reserve("1A")
+    assert [None, None] == [set_aside(node.raft_state, cluster.nodes) for node in cluster.nodes.values()]
+
+
+@pytest.mark.slow
+async def test_status_metrics_and_log_name_the_attribute_while_the_old_member_is_down(started, caplog):
+    services = await announced(started, version().Served)
+    await services.stop()
+    await services.start(1, 2, state_machine=version(*RECEIPTS).Served)
+    for node in (2, 1):
+        await services.rafts[node].state_machine.reserve("1A")
+    async with httpx.AsyncClient(verify=False, trust_env=False, timeout=120) as client:
+        status = (await client.get(services.url(1, "/v1/status"))).json()
+        metrics = (await client.get(services.url(1, "/metrics"))).text
+    assert (["receipts"], [3], []) == (status["set_aside"]["attributes"], status["set_aside"]["lacking"], status["alarms"])
+    assert 'raft_attribute_set_aside{attribute="receipts",cause="deploy"} 1' in metrics
+    assert "receipts is missing from the class on node 3" in caplog.text
