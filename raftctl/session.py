@@ -78,6 +78,8 @@ class Session:
         """The last observation."""
         self.run_nested: Callable[[Command, Flags], tuple[Session, CtlError | None]]
         """`Invocation.run_nested`, which is set when the command is called."""
+        self.described_cluster = ""
+        """The cluster's name according to its directory, if the context has another name or none."""
         self._assumed: ContextEntry | None = None
         self._first_seen: Observation | None = None
         self.members_before_run: Mapping[str, str] = {}
@@ -394,6 +396,10 @@ class Session:
         if typed != str(number):
             self.output.note(f"{printable(typed)} is node {number}")
         return number
+
+    def cluster_name(self, observed: Observation) -> str:
+        """Return the name of the cluster, also if no node answers, or "" if it is unknown."""
+        return observed.cluster or self.described_cluster or self.settings.context_name or ""
 
     def check_name(self, cluster: str) -> None:
         """Check `--confirm`, if it was given.

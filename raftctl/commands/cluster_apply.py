@@ -52,6 +52,8 @@ def apply(
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
             raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
         use_context_of(session, folder)
+        if folder.machines and (session.settings.context_name or "").lower() != folder.domain:
+            session.described_cluster = folder.domain
         known = {"none": 0} | {one.place[0]: one.node_id for one in machines_in_use(folder)}
         typed = {"backups": backups_on, "repairs": repairs_on}
         params = ApplyParams(

@@ -19,7 +19,7 @@ To change the name of the cluster, delete `certs/` and the machines' directories
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -27,6 +27,8 @@ import msgspec
 
 from raft_engine.common.hosts import is_domain
 from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.cluster.history import removed_nodes
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
@@ -189,20 +191,30 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     certificate = folder.certificate(admin.stem)
     flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
     flags = Flags(context=context[0]) if context else flags
+    removed: set[int] = set()
     with closing(Session(flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True))) as asking:
         try:
             with closing(asking.engine_at(urls)) as client:
                 answers = list(client.statuses_at(urls).values())
+                removed = _removed(client, answers)
         except CtlError as error:
             answers = [error]
     statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
     known = last_reached(context[0]) if context else None
     if ids := [node_id for status in statuses for node_id in status.membership.members]:
-        last = max([*ids, *(known.nodes.values() if known else ())])
+        last = max([*ids, *removed, *(known.nodes.values() if known else ())])
         return {last, *(node_id for node_id in present if node_id < last)}
     is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
     is_pinned = context is not None and context[1].cluster_id
     return set(present) if known or is_pinned or is_denied or not (context or statuses) else set()
+
+
+def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]) -> set[int]:
+    """Return the removed nodes in the cluster's history. This copy of the directory may never have had them."""
+    nodes = [one.node_id for one in answers if isinstance(one, NodeStatus) and one.membership.members]
+    with suppress(CtlError):
+        return removed_nodes(log.items for log in client.audit_lines(nodes).values() if not isinstance(log, CtlError))
+    return set()
 
 
 def _check_spares_members(

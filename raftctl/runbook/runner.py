@@ -151,7 +151,7 @@ def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
     if session.explains or not (found or runbook.happens_once):
         return DeadRuns()
     observed = session.seen or session.client.observe()
-    session.check_name(observed.cluster or session.settings.context_name or "")
+    session.check_name(session.cluster_name(observed))
     own = [file for file in found if _is_of_cluster(session, file, observed, by_name=not runbook.needs_nodes)]
     return DeadRuns(own, observed, visible_past_runs(session, observed) if observed.statuses else [])
 
@@ -377,7 +377,7 @@ def _round(
     """Plan once. Return `last` instead if the deadline cut short the poll, or cut short the requests of a failing plan."""
     if last is not None and observed is last.observed:
         return last
-    session.check_name(observed.cluster or session.settings.context_name or "")
+    session.check_name(session.cluster_name(observed))
     try:
         planned = plan_run(session, runbook, observed, own)
     except CtlError as error:

@@ -16,7 +16,7 @@ from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import load_or_refuse
 from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.cluster.models import Membership
+from raftctl.cluster.models import AuditLines, Membership, NodeStatus
 from raftctl.config.file import read_config
 from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials.certificate_folder import certificates_in
@@ -34,6 +34,7 @@ def answers(monkeypatch):
     """What the nodes answer when they are asked for their status: nothing, unless a test adds it."""
     found = {}
     monkeypatch.setattr(HttpClusterClient, "statuses_at", lambda _client, _urls: found)
+    monkeypatch.setattr(HttpClusterClient, "audit_lines", lambda _client, _nodes: {})
     return found
 
 
@@ -263,11 +264,19 @@ def test_an_edited_file_that_cannot_be_read_is_not_overwritten(raftctl, here):
 def test_the_nodes_say_which_machines_can_be_corrected(raftctl, here, answers, monkeypatch):
     monkeypatch.setattr("raftctl.commands.cluster_new.NodeStatus", SimpleNamespace)
     raftctl(NEW)
-    answers["any"] = SimpleNamespace(cluster="orders", membership=Membership(configs=((1, 2, 3),)))
+    answers["any"] = SimpleNamespace(cluster="orders", node_id=1, membership=Membership(configs=((1, 2, 3),)))
     assert "raftctl member add 10.0.0.44 --voter" in raftctl("cluster new orders 10.0.0.44").out
     assert "raftctl member add 10.0.0.4 --voter" in raftctl("cluster new orders 4=10.0.0.4").out
     assert "raftctl cert node 3=10.0.0.9 --renew" in raftctl("cluster new orders 3=10.0.0.9", code=5).err
     assert hosts() == {1: 1, 2: 2, 3: 3, 4: 4}
+
+
+def test_the_id_of_a_node_that_only_the_history_knows_is_not_used_again(raftctl, here, answers, monkeypatch):
+    raftctl(NEW)
+    removal = {"at": "", "node": 1, "event": "membership_committed", "learners_before": [4]}
+    answers["any"] = NodeStatus(cluster="orders", node_id=1, membership=Membership(configs=((1, 2, 3),)))
+    monkeypatch.setattr(HttpClusterClient, "audit_lines", lambda _client, _nodes: {1: AuditLines((removal,))})
+    assert "orders-5/" in raftctl("cluster new orders 10.0.0.9").out
 
 
 def test_a_node_that_denies_access_counts_as_a_member(raftctl, here, answers):

@@ -51,7 +51,7 @@ def test_git_gets_all_but_the_secrets(raftctl):
 def test_a_missing_context_is_added_but_not_by_a_dry_run(raftctl, sent, options):
     context = read_config().contexts["orders"]
     raftctl.config.write_text("")
-    raftctl(f"cluster apply --dry-run {options}", code=5)
+    raftctl(f"cluster apply --dry-run --confirm orders {options}", code=5)
     assert ([*sent], read_config().contexts) == ([1, 2], {})
     raftctl(f"cluster apply {options}", code=5)
     assert read_config().contexts == {"orders": context}
@@ -67,7 +67,7 @@ def test_a_context_of_the_same_name_is_neither_used_nor_changed(raftctl, sent, t
     raftctl(f"cluster new orders 127.0.0.9 --dir {tmp_path}/theirs/certs")
     theirs = read_config().contexts["orders"]
     for _ in range(2):
-        raftctl("cluster apply", code=5)
+        raftctl("cluster apply --confirm orders", code=5)
     config = read_config()
     assert (config.current_context, config.contexts["orders"], len(config.contexts)) == ("orders", theirs, 3)
     assert [request.cluster for request in sent.values()] == ["orders", "orders"]

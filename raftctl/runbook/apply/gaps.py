@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from raftctl.actions.inventory import Inventory
 from raftctl.advice import NAME, Advice, Command
 from raftctl.credentials.certificate_folder import CertificateFolder
-from raftctl.credentials.machine_notes import how_to_record
+from raftctl.credentials.machine_notes import how_to_record, notes_of
 from raftctl.errors import CtlError
 from raftctl.runbook.apply.delivery import host_in
 from raftctl.session import Session
@@ -20,6 +20,9 @@ def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Invento
         anew = Command("cluster new", NAME, host_in(url))
         hint = Advice(how_to_record(folder, node), "to use its machine, then run", folder.command(anew))
         warn(f"node {node} ({host_in(url)}) is left out, as it seems to be a former member", hint)
+    for node in sorted(inventory.removed.keys() - notes_of(folder).former):
+        host = host_in(inventory.removed[node])
+        session.output.note(f"node {node} ({host}) was removed from the cluster; a new node there needs a new id")
     for place in folder.unmatched_machines():
         warn(f"{place}/ is left out, because its certificate is not in {folder.path}", "get the latest copy of both")
     if missing := sorted(inventory.members.keys() - folder.node_ids()):

@@ -133,7 +133,7 @@ class Apply(Runbook):
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
         held = other.nodes if other and (is_locked or self.name not in other.id) else ()
         self.state = ApplyState(
-            cluster=observed.cluster or self._name_without_nodes(session),
+            cluster=session.cluster_name(observed) or self._folder.domain,
             optional=[node for node, url in inventory.new.items() if members and not is_in_context(session, url)],
             urls=urls,
             endpoints=[urls[node] for node in members or urls],
@@ -166,13 +166,6 @@ class Apply(Runbook):
             self.state.revoked = [one.id for one in survey.strays.revoked]
             self.state.digest = self._digest()
         return survey
-
-    def _name_without_nodes(self, session: Session) -> str:
-        """Return the cluster's name. Only in a directory of `cluster new` is that sure to be the domain of the CA."""
-        context = session.settings.context_name
-        if context and (not self._folder.machines or context.lower() == self._folder.domain):
-            return context
-        return self._folder.domain
 
     # -- the steps ---------------------------------------------------------------------------------
 
