@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+import subprocess
 from functools import partial
 
 import pytest
@@ -208,3 +209,23 @@ def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recor
     assert (machines[2].answers(), any(machines[2].data.glob("log/*"))) == (False, True)
     assert not accepts(machines[1], machines[2].config.with_name("doctor-fix.token"))
     assert machines.apply().data["changed"] is False
+
+
+@pytest.mark.parametrize("machines", [2], indirect=True)
+def test_a_node_that_a_recovery_has_lost_is_not_taken_for_a_removed_one(machines):
+    def on_survivor(*words):
+        return subprocess.check_output(
+            [machines[2].software, *words, "--config", machines[2].config], cwd=machines.directory
+        )
+
+    machines.begin()
+    for node in machines:
+        node.systemctl("stop")
+    shutil.rmtree(machines[1].data)
+    (machines.directory / "n2.json").write_bytes(on_survivor("inspect", "-o", "json"))
+    machines.raftctl("recover", "plan", "n2.json", "--lost", "1=disk shredded", "--to", "plan.json")
+    on_survivor("new-cluster", "--plan", "plan.json", "--confirm", machines.name)
+    machines[2].start()
+    machines.raftctl("kv", "put", "key", "value")
+    machines.config.unlink()
+    assert machines.apply().data["applied"] == [1, 2]
