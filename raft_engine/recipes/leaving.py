@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
+import logging
 import threading
 import time
 from collections.abc import Sequence
@@ -19,10 +20,13 @@ from raft_engine.common.threads import in_daemon_thread
 from raft_engine.recipes import waiting
 from raft_engine.recipes.waiting import OverdueError, Watcher, soon_after
 
+logger = logging.getLogger("raft_engine.recipes")
+
 
 class Use(Protocol):
     """One use of a lock. See `locks.Holder`."""
 
+    name: str
     client: Watcher
     thread: threading.Thread
     is_over: bool
@@ -69,7 +73,10 @@ async def _withdraw_despite_cancellation(use: Use) -> None:
 async def before_shutdown(handle: object) -> None:
     """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
     own = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
-    if ended := [use for use in own if use.dismiss() or use.is_over]:
+    ended = [use for use in own if use.dismiss() or use.is_over]
+    for use in {*own} - {*ended}:
+        logger.warning("the lock %r stays taken until it expires (hint: end its holder before shutdown())", use.name)
+    if ended:
         with contextlib.suppress(RuntimeError):  # no thread can be started
             await in_daemon_thread(lambda: _release(ended), "raft-leave")
 

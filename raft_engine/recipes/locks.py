@@ -98,7 +98,7 @@ class Holder:
         """Taken once: either to give the lock to the caller, or to dismiss the caller."""
         self._shared = shared
         self._style = self.client.style
-        self._name = name
+        self.name = name
         self._ttl_ms = ttl_ms
         self._has_lease = True
         """Whether the members support leases on places in the queue."""
@@ -122,7 +122,7 @@ class Holder:
         """Return whether the lock was taken before `deadline`. If not, leave the lock's queue."""
         UNRELEASED.add(self)
         try:
-            with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
+            with Place((id(self._shared), "lock", self.name, self._ttl_ms), self._style, self.owner) as place:
                 if await self._acquire(place, deadline) and self._decision.acquire(blocking=False):
                     place.line.holder = self.owner
                     return True
@@ -154,7 +154,7 @@ class Holder:
 
     async def _until_stopped(self, deadline: float) -> None:
         """Wait outside the queue, until the member raises `Stopped` or the process is gone."""
-        watch = self._shared.raft_watch_lock(self._name, self.owner)
+        watch = self._shared.raft_watch_lock(self.name, self.owner)
         while time.monotonic() < deadline:
             await watch.next(deadline)
 
@@ -184,7 +184,7 @@ class Holder:
                 return True
             late_grants += 1
             if late_grants == LATE_GRANTS_MAX:
-                raise LockLost(f"the lock {self._name!r} expires before the cluster answers; give it a longer ttl_s")
+                raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
 
     async def _ask(self, expired: int) -> int:
@@ -194,12 +194,12 @@ class Holder:
         An expired holder is replaced by an entry of its own. Otherwise the next holder's lease and
         that of this caller's place could have the same index, and one could expire for the other.
         """
-        shared, client, arguments = self._shared, self._shared.raft_client, (self._name, self.owner, self._ttl_ms, expired)
+        shared, client, arguments = self._shared, self._shared.raft_client, (self.name, self.owner, self._ttl_ms, expired)
         if self._has_lease:
             try:
                 if expired:
                     await self._style.result(shared.lock_queue(*arguments))
-                return int(await self._style.result(shared._lock_wait(self._name, self.owner, self._ttl_ms, 0)))
+                return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, 0)))
             except NotYetSupported:
                 self._has_lease = False
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
@@ -212,7 +212,7 @@ class Holder:
         """
         if not (place.is_first or await place.signal.wait(deadline - time.monotonic()) or place.is_first):
             return None
-        watch = self._shared.raft_watch_lock(self._name, self.owner, place.line.holder)
+        watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
             period_s = self._ttl_ms / 1000 / RENEWALS if self._has_lease and place.is_first else math.inf
             if place.renewed_at + period_s <= time.monotonic() < deadline:
@@ -242,7 +242,7 @@ class Holder:
         place.wake(holder)
         if holder in _ABANDONED:
             with contextlib.suppress(Refused):
-                await self._style.result(self._shared.lock_release(self._name, holder))
+                await self._style.result(self._shared.lock_release(self.name, holder))
 
     async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
         """Hold the lock if its lease is fresh. If not, and the lock passes quickly, give the rest of
@@ -260,7 +260,7 @@ class Holder:
     async def _stay(self, waiter: str) -> None:
         """Renew the places of this process, if `waiter` still has one."""
         with contextlib.suppress(Refused):  # the watch reports whether the place in the queue was lost
-            await self._style.result(self._shared._lock_stay(self._name, waiter, self._ttl_ms))
+            await self._style.result(self._shared._lock_stay(self.name, waiter, self._ttl_ms))
 
     async def keep(self, released: Signal) -> None:
         """Renew the lock until it is released or lost."""
@@ -271,7 +271,7 @@ class Holder:
                 break
             asked_at = self.now()
             try:
-                state: LockState = await self._style.result(self._shared.lock_take(self._name, self.owner, self._ttl_ms, 0))
+                state: LockState = await self._style.result(self._shared.lock_take(self.name, self.owner, self._ttl_ms, 0))
             except RaftError:
                 continue
             self.was_replaced = (state.owner, state.token) != (self.owner, self.token)
@@ -287,7 +287,7 @@ class Holder:
         """Leave in the background, because the cluster may not be answering."""
         self.is_over = True
         UNRELEASED.add(self)
-        self._style.start(self.leave(), f"lock-{self._name}")
+        self._style.start(self.leave(), f"lock-{self.name}")
 
     async def release(self) -> bool:
         """Do what `leave` does, even if the caller is interrupted meanwhile."""
@@ -303,7 +303,7 @@ class Holder:
         """Release the lock, or stop waiting for it. Return False if the lock was lost before it expired."""
         self.is_over = True
         try:
-            was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
+            was_held = await self._style.result(self._shared.lock_release(self.name, self.owner))
         except RaftError:  # the lock or the place in the queue expires by itself
             _ABANDONED.append(self.owner)
             was_held = True

@@ -169,7 +169,7 @@ async def test_after_ctrl_c_only_the_lock_of_a_running_thread_remains(started):
 @slow
 @pytest.mark.usefixtures("patient")
 @pytest.mark.parametrize("blocks", [False, True])
-async def test_a_member_that_shuts_down_withdraws_its_waiters_but_not_its_holders(started, blocks):
+async def test_a_member_that_shuts_down_withdraws_its_waiters_but_not_its_holders(started, blocks, caplog):
     services = await started(3, Shared)
     other, shared = services.rafts[1].state_machine, Shared()
     await other.lock_take("busy", "other.1", 600_000, 0)
@@ -191,4 +191,5 @@ async def test_a_member_that_shuts_down_withdraws_its_waiters_but_not_its_holder
         await waiter
     assert () == (await other.lock("busy").inspect()).waiting
     assert held.token == (await other.lock("held").inspect()).token
+    assert "'held'" in caplog.text
     await call(held.release)
