@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from raft_engine import *
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.sync import SyncRaft
+from raft_engine.testing.replicated import check_upgrade
 from classes_1 import Stock as Stock
 from embedding_1 import Counter as Counter
 
