@@ -45,14 +45,11 @@ class Session:
         id: The session's id, which is the index of the entry that opened it.
     """
 
-    def __init__(
-        self, session: int, send: SendWithin, cause: Callable[[], str], style: Style = AWAITED, scale: float = 1
-    ) -> None:
+    def __init__(self, session: int, send: SendWithin, cause: Callable[[], str], style: Style = AWAITED) -> None:
         self.id = session
         self._send = send
         self._cause = cause
         self._style = style
-        self._scale = scale
         self._numbering = threading.Lock()
         self._last = 0
         self._unanswered: set[int] = set()
@@ -91,14 +88,14 @@ class Session:
             timeout_s: How long to keep retrying.
             cause: A function that returns why no answer may come, for error messages.
             style: How the session waits; by default with asyncio.
-            scale: The factor for the time limit of each attempt.
+            scale: The factor for the time limit of each attempt to open the session.
 
         Returns:
             The open session.
         """
         outcome, _ = await until_answered(send, OPEN, timeout_s, cause, style, scale)
         assert isinstance(outcome.result, int), f"the state machine is not an ExactlyOnce: {outcome.result!r}"
-        return cls(outcome.result, send, cause, style, scale)
+        return cls(outcome.result, send, cause, style)
 
     async def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
         """Apply a command exactly once, retrying while there is no leader or no answer.
@@ -123,9 +120,7 @@ class Session:
             floor = min(self._unanswered)
         try:
             request = write_data(self.id, serial, floor, data)
-            outcome, may_be_repeated = await until_answered(
-                self._send, request, timeout_s, self._cause, self._style, self._scale
-            )
+            outcome, may_be_repeated = await until_answered(self._send, request, timeout_s, self._cause, self._style)
         finally:
             with self._numbering:
                 self._unanswered.discard(serial)

@@ -51,8 +51,8 @@ PATIENCE: Final = 0.9
 gets the rest, because the query may be stuck on one member only.
 """
 SHORT_TIMEOUT_S: Final = 3.0
-"""Below this `timeout_s`, attempts shrink in proportion, so that a silent member or a dead connection
-costs a call at most half of its time.
+"""Below this `timeout_s`, a silent member costs a query, or the opening of a session, at most half of its time.
+A command keeps all of its time, because each attempt waits for the disks again.
 """
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 """The command that the session is sending for this task or thread. An attempt may need the

@@ -62,3 +62,18 @@ async def test_a_new_query_finds_the_upgraded_member_behind_a_load_balancer(monk
     monkeypatch.setattr(AwaitedPool, "request", request)
     monkeypatch.setattr(AwaitedPool, "drop_idle", lambda _: members.pop())
     assert 7 == await connect(AsyncShared, URLS[0]).counter("hits").value()
+
+
+@in_virtual_time
+async def test_a_command_on_a_slow_disk_may_use_all_of_a_short_timeout(monkeypatch):
+    async def request(_pool, _url, _target, _headers, _body, _connect_s, reply_s):
+        await asyncio.sleep(min(commit_s, reply_s))
+        if reply_s < commit_s:
+            raise NoResponseError("timed out")
+        return SEVEN
+
+    monkeypatch.setattr(AwaitedPool, "request", request)
+    hits, commit_s = connect(AsyncShared, URLS, timeout_s=1).counter("hits"), 0
+    await hits.add()
+    commit_s = 0.98
+    assert 7 == await hits.add()
