@@ -188,3 +188,21 @@ def test_an_ordinary_week(page):
     page.type("raftctl health --wait")
     assert page.findings() == {}
     assert f"member set-address {page.network}9" in page.type("raftctl history").stdout
+
+
+def test_a_cluster_outlives_its_lost_directory(page):
+    here = page._cluster.directory
+    page.deploy()
+    shop = page.type("raftctl token create write shop -o json").data["id"]
+    page.type("raftctl cluster apply")
+    page.type("raftctl kv put key kept")
+    for place in (here / "certs", *here.glob("orders-*")):
+        shutil.rmtree(place)
+    page.turn_to("cluster.md", "If `certs/` is lost")
+    while len(page.left) > 1:
+        page.next()
+    result = page.type(f"{page.left.pop()} -o json", code=10).data
+    (admin,) = result["undecided"].keys() - {shop}
+    assert (result["formed"], result["left"]) == (False, {})
+    page.type(f"raftctl cluster apply --keep {shop} --revoke {admin}")
+    assert "kept" in page.type("raftctl kv get key --token-file shop.token").stdout
