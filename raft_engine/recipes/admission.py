@@ -25,6 +25,7 @@ from raft_engine.recipes.state import CLUSTER, TRACKED, State
 
 KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
 _MIXED: Final = "the members run different versions of the class"
+_PREPARED: Final = "a rollback is prepared"
 _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
 
 
@@ -196,7 +197,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
             raise NoSuchCall(f"{own}; {OTHER_VERSION}")
         if own or lacking:
             where = f"; not yet on {_where(lacking)}" if lacking else ""
-            raise NotYetSupported(f"{_MIXED}: {own or problems[lacking[0]]}{where}")
+            raise NotYetSupported(f"{_PREPARED if lacking == [EXPECTED] else _MIXED}: {own or problems[lacking[0]]}{where}")
     if neutral.objects and is_command:
         try:
             codec.arguments(call)

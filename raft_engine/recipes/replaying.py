@@ -11,7 +11,9 @@ from collections.abc import Collection
 
 from raft_engine.recipes.calls import OTHER_VERSION, UnknownCall
 from raft_engine.recipes.codec import ExactCall, Neutral
+from raft_engine.recipes.program import Program
 from raft_engine.recipes.state import TRACKED, State
+from raft_engine.recipes.uses import used_by_commands
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -41,6 +43,7 @@ class Replay:
         if problem := Neutral(call, state).problem(own, is_command=True):
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
         writer = state.programs.by_id.get(call.program, own)
+        self._check_local(call, writer)
         lacking = writer.missing_in(own).difference(call.without, self._local)
         if lacking and call.name in writer.changes:
             indirect = [name for command, name in writer.indirect if command == call.name]
@@ -55,6 +58,31 @@ class Replay:
                 )
             self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
         return own.missing_in(writer).union(own.all_attributes.intersection(call.without))
+
+    def _check_local(self, call: ExactCall, writer: Program) -> None:
+        """Stop before a command fails here alone, because an attribute has lost its value on the way into `raft_local`."""
+        machine = self._state.machine
+        for name in self._local:
+            was_annotated = writer.attributes.get(name) is not None
+            if was_annotated and not hasattr(machine, name):
+                uses = used_by_commands(machine.__class__, call.name, deep=True)
+                if name in uses.own_read - uses.own:
+                    raise UnknownCall(
+                        f"{call.name} uses the attribute {name}, which has no value here: an annotation gives none "
+                        f"to an attribute in raft_local, so assign it in __init__; {OTHER_VERSION}"
+                    )
+
+    def note_failure(self, command: str, index: int, error: BaseException) -> None:
+        """Log that a command of other code has failed here. No caller gets this error."""
+        if (kind := f"{command}/{type(error).__name__}") not in self._warned:
+            self._warned.add(kind)
+            logger.warning(
+                "entry %d (%s) was written by other code, and raises %s here; "
+                "unless its caller got the same error, this node has lost an acknowledged change",
+                index,
+                command,
+                type(error).__name__,
+            )
 
     def _warn(self, call: ExactCall, index: int, difference: str) -> None:
         if difference not in self._warned:

@@ -497,6 +497,8 @@ class Replicated(ServedMachine):
             failure = self._raft_failure(error)
             if failure is None:
                 raise
+            if self._raft_has_recomputed and not what.is_built_in:
+                self._raft_replay.note_failure(call.name, index, error)
             return failure
         finally:
             self.applying_thread = None

@@ -33,7 +33,7 @@ def set_aside(state: State, members: Collection[int]) -> SetAside | None:
         remedies.append("deploy one version on all members, and remove a member that is gone")
     if is_prepared:
         versions.append("given to prepare_deploy")
-        remedies.append("deploy the prepared version, or cancel it with prepare_deploy(app, None)")
+        remedies.append("call prepare_deploy(app, None) to cancel the rollback, or take snapshots and roll back")
     subject = f"the attribute {attributes[0]} is" if len(attributes) == 1 else f"the attributes {', '.join(attributes)} are"
     detail = (
         f"{subject} missing from the class {' and the class '.join(versions)}, "

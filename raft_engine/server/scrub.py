@@ -80,6 +80,7 @@ IDLE_S: Final = 0.5
 ASK_AGAIN_S: Final = (0.05, 5.0)
 """The first and the longest wait for a voter that is still reading."""
 DIGESTS_MAX: Final = 8
+AFTER_A_DEPLOY: Final = "if a deploy changed what a command stores, the majority may be wrong, so check its data first"
 NEW_MARK: Final = 0
 """A value that a question carries in place of an index. It asks the leader to append a mark."""
 
@@ -364,7 +365,7 @@ class Scrub:
         may_blame = self.damage.may_blame
         is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))
         if (found.has_majority and not found.is_in_majority) or is_lone_copy:
-            self.damage.blame(difference)
+            self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
         elif found.is_in_majority or found.equal or not (found.differing or found.missing):
             self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
         if found.differing and not (found.has_majority if may_blame else found.is_in_majority):

@@ -196,4 +196,15 @@ def test_edited_code_warns_once_if_it_applies_earlier_entries(tmp_path, monkeypa
     cluster.client(new.App).pay("1A", new.Method.CARD)
     assert [] == caplog.messages
     cluster.restart(1, new.App, None)
-    assert [True] == ["check_upgrade" in message for message in caplog.messages]
+    other_code, failure = caplog.messages
+    assert "check_upgrade" in other_code
+    assert "(book) was written by other code, and raises ValueError" in failure
+
+
+def test_an_attribute_that_moves_into_raft_local_needs_a_value():
+    old, local = version(*DECLARED), ("#methods", "raft_local = ('receipts',)")
+    cluster = MemoryCluster({1: old.Served})
+    book(cluster, old)
+    with pytest.raises(UnknownCall, match=r"receipts, which has no value.*__init__"):
+        cluster.restarted(version(*DECLARED, local).Served, None)
+    assert ["1A"] == [*cluster.restarted(version(*DECLARED, local, THROUGH_A_FUNCTION[0]).Served, None).by_seat]
