@@ -15,6 +15,7 @@ from raft_engine.common.text import UnreadableTextError
 from raft_engine.node_config import load_node_config
 from raftctl.credentials.machine_folder import Machine
 from raftctl.runbook.apply import delivery
+from raftctl.runbook.drivers import ssh
 from tests.commands.installed_host import Host, append, describe
 
 BEAT = "\n[raft]\nheartbeat_interval_ms = 41\n"
@@ -58,6 +59,15 @@ def test_every_reader_accepts_what_the_node_accepts(tmp_path, monkeypatch, capsy
     further = further_machine(host.folder)
     host.folder.move_machine(Machine(1, "127.0.0.1", 9109, 7109))
     assert [load_node_config(one).raft.heartbeat_interval_ms for one in (file, further)] == [41, 41]
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("head", ['cluster = "orders"\nnode_id = 1\n', "'node_id' = 1\n\"cluster\" = '''orders'''\n"])
+def test_the_driver_ssh_finds_the_node_in_every_form(tmp_path, form, head):
+    (tmp_path / "node.toml").write_bytes(FORMS[form](head))
+    script = ssh._IF_THIS_NODE.replace("/etc/raft", str(tmp_path))
+    words = ["sh", "-c", script, "sh", "another node", "", "true"]
+    assert subprocess.run(words, capture_output=True, check=False).stdout == b"this machine has node 1 of cluster orders\n"
 
 
 @pytest.mark.parametrize("header", ["", "[raft]\n"])

@@ -36,7 +36,8 @@ _LOGIN_S: Final = 10.0
 _NOT_INSTALLED, _OTHER_NODE = 97, 98
 _IF_THIS_NODE: Final = rf"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
-setting() {{ sed -nE "s/^\s*$1\s*=\s*(\"([^\"]*)\"|'([^']*)'|([0-9]+)).*/\2\3\4/p" {SERVICE_CONFIG}; }}
+text() {{ tr -d '\000' <{SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}
+setting() {{ text | LC_ALL=C sed -nE "s/^\s*[\"']?$1[\"']?\s*=\s*(\"+([^\"]*)\"|'+([^']*)'|([0-9]+)).*/\2\3\4/p"; }}
 id=$(cd /etc/raft && grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json" | head -n 1 | cut -d '"' -f 4)
 found="node $(setting node.id) of cluster $(setting cluster)"
 [ "$found" = "$1" ] || {{ echo "this machine has $found"; exit {_OTHER_NODE}; }}
@@ -45,7 +46,9 @@ shift 2 && exec "$@"
 """
 """Runs a command if `$1` describes the machine's node. The cluster id `$2` is compared if both sides have one.
 
-The node's own id stands before `replaces`, which has the ids of the clusters before a recovery or a restore.
+It needs no Python, so that it can stop a node whose environment is broken. `text` drops byte order marks and the
+zero bytes of UTF-16. The node's own id stands before `replaces`, which has the ids of the clusters before a
+recovery or a restore.
 """
 
 
