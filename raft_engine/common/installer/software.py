@@ -51,7 +51,7 @@ def why_broken(environment: Path) -> str:
     except InstallError as error:
         return re.sub(r".* (?=\w+Error: )", "", str(error))  # without the last line of a traceback's code
     except OSError as error:
-        return str(error.strerror)
+        return "its program or its Python is gone" if isinstance(error, FileNotFoundError) else str(error.strerror)
     return ""
 
 
@@ -132,7 +132,8 @@ def _build(environment: Path, request: Request) -> None:
         raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
     shutil.rmtree(environment, ignore_errors=True)
     require_space(OPT, _SPACE_BYTES)
-    run(sys.executable, "-m", "venv", "--without-pip", environment)
+    # Through a link such as /usr/bin/python3, venv would look for the standard library beside that link.
+    run(Path(sys.executable).resolve(), "-m", "venv", "--without-pip", environment)
     (wheels := environment / "wheels").mkdir()
     for name, content in request.wheels.items():
         (wheels / name).write_bytes(base64.b64decode(content))

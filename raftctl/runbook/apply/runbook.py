@@ -23,7 +23,7 @@ from raft_engine.common.service_layout import SERVICE
 from raftctl.actions.action import WAIT_S
 from raftctl.actions.inventory import is_in_context, take_inventory
 from raftctl.actions.new_cluster import init_rule, replaced_clusters
-from raftctl.advice import FILE, NO_ADVICE, NODE, Advice, Command
+from raftctl.advice import DIR, FILE, NO_ADVICE, NODE, Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -350,7 +350,10 @@ class Apply(Runbook):
         lines += [f"Not up to date: {why}" for why in data["left"].values()]
         if data["left"]:
             remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
-            lines.append(Advice(*remedies, Advice("After a repair or a replacement", self.command)))
+            again = Advice("After a repair or a replacement", self.command)
+            if self.state.broken and not self.params.package:
+                again = Advice("To rebuild the software", self._folder.command(Command("cluster apply", package=DIR)))
+            lines.append(Advice(*remedies, again))
         lines += self._removal_lines(data)
         if undecided := data.get("undecided"):
             lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
