@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import importlib.util
 import platform
-import re
 import shutil
 import site
 import sys
@@ -49,7 +48,7 @@ def why_broken(environment: Path) -> str:
     try:
         run(environment / "bin/raft-engine", "--version")
     except InstallError as error:
-        return re.sub(r".* (?=\w+Error: )", "", str(error))  # without the last line of a traceback's code
+        return str(error)
     except OSError as error:
         return "its program or its Python is gone" if isinstance(error, FileNotFoundError) else str(error.strerror)
     return ""
